@@ -2,6 +2,7 @@
 
 import json
 import re
+from contextlib import suppress
 from typing import Any
 
 from proconsul.config.errors import SettingError
@@ -10,6 +11,7 @@ from proconsul.wire import hcl
 
 _JSON = re.compile(r"(?:\s|(?:#|//|```).*+)*+\{")
 """Comments and fences before the brace are errors, which the parser of JSON explains best."""
+_LEADING_ZERO = re.compile(r"\b0[0-9]+")
 
 
 def parse_entry_text(text: str, name: str) -> dict[str, Any]:
@@ -24,6 +26,9 @@ def parse_entry_text(text: str, name: str) -> dict[str, Any]:
         raise SettingError(f'it has "{key}" twice in one object, so one value would be lost')
 
     is_json = _JSON.match(text) is not None
+    if not is_json and _LEADING_ZERO.search(text):
+        with suppress(hcl.HclError, RecursionError):  # The next step reports those.
+            _refuse_octal_ports(hcl.parse(text, chars_max=MAX_FILE_BYTES))
     raw = parse_object(text, "json" if is_json else "hcl", name, refuse)
     try:
         written = json.dumps(raw, ensure_ascii=False, allow_nan=False)
@@ -42,6 +47,22 @@ def parse_entry_text(text: str, name: str) -> dict[str, Any]:
 
 def _keys(block: hcl.Items) -> list[str]:
     return [item.keys[0].value for item in block.items]
+
+
+def _refuse_octal_ports(node: hcl.HclNode, key: str = "") -> None:
+    """HCL reads `Ports = [0502]` as 322, which would open another port of a device."""
+    match node:
+        case hcl.Items():
+            for item in node.items:
+                _refuse_octal_ports(item.value, item.keys[-1].value.lower())
+        case hcl.Values():
+            for value in node.values:
+                _refuse_octal_ports(value, key)
+        case hcl.Literal(token) if key == "ports" and token.kind is hcl.TokenKind.NUMBER:
+            if _LEADING_ZERO.fullmatch(token.value):
+                raise SettingError(
+                    f'HCL reads the port {token.value} as an octal number: write "{int(token.value)}"'
+                )
 
 
 def _refuse_joined_blocks(node: hcl.HclNode) -> None:

@@ -23,7 +23,7 @@ from proconsul.enrolment import (
 )
 from proconsul.enrolment.admission import adds_branch, admitting_roles
 from proconsul.enrolment.declarations.endpoint import DeclarationKeeper
-from proconsul.enrolment.devices import assignment, naming, status
+from proconsul.enrolment.devices import assignment, naming, status, upkeep
 from proconsul.enrolment.redemption import Redemption
 from proconsul.enrolment.refusals import RefusedMachines
 from proconsul.enrolment.sites import Sites
@@ -197,7 +197,10 @@ def enrolment(
         "local-namesakes": partial(failover.keep_local_namesakes, context),
         "machine-tokens": partial(tokens.reconcile_forever, context),
     }
-    of_primary = {"service-failover": partial(failover.keep_entries, context, lock)}
+    of_primary = {
+        "service-failover": partial(failover.keep_entries, context, lock),
+        "device-removals": partial(upkeep.keep_rows, context),
+    }
     return Subsystem(
         [
             Endpoint(

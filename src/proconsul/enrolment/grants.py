@@ -4,7 +4,6 @@ import asyncio
 import logging
 from collections.abc import Collection
 from contextlib import suppress
-from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
@@ -13,13 +12,12 @@ from proconsul.domain.enrolment.grants import (
     GrantRequest,
     check_grantable,
     check_names,
-    service_of,
 )
 from proconsul.domain.enrolment.invitations import Invitation
 from proconsul.domain.enrolment.machines import Machine
 from proconsul.domain.errors import DomainError, GrantRefusedError
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.membership_rows import ListedMachine, Revocation
 from proconsul.domain.federation.served_devices import networks_of
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.enrolment import branch_grants, issuer, tokens
@@ -167,20 +165,10 @@ def grant_updates(
         except DomainError as error:
             raise GrantRefusedError(str(error)) from None
     known = (record.grant(owner, name, machine.datacenter) for name in services)
-    # A declared device was never granted, so its withdrawal counts as the end of a first grant.
-    grants = [
-        row.switched(is_active=True)
-        if is_active
-        else replace(row, changes=row.changes or 1).withdrawn(now_s, cuts=cuts)
-        for row in known
-    ]
-    # A later grant must not make these secrets valid again.
-    revocations = [
-        Revocation(Revoked.TOKEN, token.id, now_s, "withdrawn")
-        for token in ledger.rows_of(machine)
-        if service_of(token.kind) in services and not is_active
-    ]
-    return [*grants, *revocations]
+    if is_active:
+        return [row.switched(is_active=True) for row in known]
+    grants = (row.withdrawn(now_s, cuts=cuts) for row in known)
+    return [*grants, *ledger.withdrawn(machine, services, now_s)]
 
 
 async def _commit(

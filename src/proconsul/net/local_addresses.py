@@ -52,6 +52,18 @@ def is_own(ip: IpAddress, *, if_unknown: bool = False) -> bool:
     return False
 
 
+def is_broadcast(host: str) -> bool:
+    """Returns True for the broadcast address of one of this machine's subnets. No packet is sent."""
+    if not isinstance(ip := parse_ip(host), IPv4Address):
+        return False
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.connect((str(ip), 9))
+    except OSError as error:
+        return error.errno == errno.EACCES  # The socket lacks SO_BROADCAST.
+    return False
+
+
 def can_bind(host: str) -> bool:
     """Returns True if `host` is an IP address of this machine."""
     try:

@@ -116,6 +116,7 @@ def test_a_printed_entry_adopts_devices_which_then_outlast_a_reboot_without_the_
     federation.until(lambda: "hmi.test" in hub.try_run("machines devices -entry dc2").output)
     path = federation.directory / "dc2.hcl"
     path.write_text(hub.run("machines devices -entry dc2"))
+    assert "loses its -allow-user" in path.read_text()
     hub.run(f"machines grant -devices {NETWORK} dc2/t1")
     hub.run(f"config write {path}")
 

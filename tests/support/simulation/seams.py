@@ -256,6 +256,8 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(
         "proconsul.agent.devices.keeper.is_own", lambda ip, **_: current().host.owns(str(ip))
     )
+    for module in ("agent.devices.keeper", "cli.machine.external_flags"):
+        patch.setattr(f"proconsul.{module}.is_broadcast", lambda _: False)
     patch.setattr("proconsul.net.netlink._dump", no_netlink)
     _replace(patch, socket.socket, "bind", bind)
     for name in ("connect", "connect_ex", "listen", "sendto"):

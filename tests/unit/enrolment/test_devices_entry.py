@@ -8,6 +8,8 @@ import pytest
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import THIS_BUILD
+from proconsul.config.entry_text import parse_entry_text
+from proconsul.config.errors import SettingError
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.catalog.types import (
     CONNECT_PROXY,
@@ -21,12 +23,16 @@ from proconsul.domain.enrolment.devices import DECLARED_META, refusal_id
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.errors import GrantRefusedError
+from proconsul.domain.federation.branch_rows import reported_by
 from proconsul.domain.federation.device_grants import DeviceGrant
 from proconsul.domain.federation.ended_grants import ended_grants, withdrawals_in
 from proconsul.domain.federation.exclusions import marker_of
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import REPLACED, ListedMachine, Revocation, Revoked
-from proconsul.domain.federation.served_devices import application_holder
+from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.served_devices import application_holder, serving_problem
+from proconsul.domain.federation.site_devices import DevicePlace, SiteDevices
+from proconsul.domain.federation.ssh_grants import Dated
 from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.entry import InvalidEntryError
@@ -130,6 +136,69 @@ def test_a_grant_is_an_applications_unless_its_machine_uses_it_for_a_device(
     record = Membership.of(*rows, *[NAMED] * is_named)
     holder = application_holder(record, {"plc"}, lambda _site: {"plc"})
     assert (holder is not None) == is_application
+
+
+@pytest.mark.parametrize("ports", ["[0502]", "[80, 0599]", "0502"])
+def test_a_port_that_hcl_would_read_as_octal_is_refused(ports: str) -> None:
+    text = 'Kind = "devices"\nName = "dc1"\nDevices = [{ Name = "line-01", Ports = %s }]'
+    with pytest.raises(SettingError, match=r'port 0(5..) as an octal number: write "\1"'):
+        parse_entry_text(text % ports, "dc1.hcl")
+    [plc] = from_map(parse_entry_text(text % '["0502", 80]', "dc1.hcl")).devices
+    assert str(plc.port_list) == "502,80"
+
+
+@pytest.mark.parametrize(
+    ("ports", "networks", "is_refused"),
+    [
+        ("161/udp", ("0.0.0.0/0", "192.168.1.0/24"), True),
+        ("502", ("192.168.1.0/24",), False),
+        ("161/udp", ("192.168.0.0/22",), False),
+        ("161/udp", ("192.168.1.0/24", "192.168.1.255/32"), False),
+    ],
+)
+def test_no_datagram_goes_to_the_broadcast_address_of_a_network(
+    ports: str, networks: tuple[str, ...], is_refused: bool
+) -> None:
+    [plc] = entry_with(PLC | {"Address": "192.168.1.255", "Ports": [ports]}).devices
+    problem = serving_problem(Membership.of(BOX, replace(NAMED, networks=networks)), BOX, plc)
+    assert ("broadcast address of 192.168.1.0/24" in str(problem)) == is_refused
+
+
+def test_an_operators_withdrawal_wins_over_a_concurrent_removal() -> None:
+    blank = Grant("enrolment", "plc")
+    removed = blank.removed(1, cuts=False)
+    withdrawn = blank.withdrawn(1, cuts=False)
+    assert not removed.is_barred
+    assert removed.merged(withdrawn) == withdrawn.merged(removed) == withdrawn
+    assert withdrawn.removed(2, cuts=False).is_barred
+
+
+def test_the_removal_of_all_devices_of_a_branch_excludes_no_other_certificate() -> None:
+    roles = Roles().with_branch("shop")
+    box = replace(BOX, datacenter="shop", branch=True)
+    grants = [Grant("enrolment", f"plc{number}").removed(5, cuts=False) for number in range(256)]
+    rows = roles, box, *(row.scoped("shop@0:") for row in grants)
+    assert withdrawals_in(Membership.of(*rows), "dc1").overflowed == ["shop/box"]
+    found = withdrawals_in(Membership.of(*rows, SiteDevices("shop")), "dc1")
+    assert (len(found.recent), found.overflowed) == (256, [])
+
+
+def test_a_branch_can_only_take_its_own_devices_away() -> None:
+    places = {"hmi": DevicePlace("a", "80-81"), "plc": DevicePlace("b", "502")}
+    ours = SiteDevices("shop", 1, places)
+    record = Membership.of(Roles().with_branch("shop"), ours, replace(ours, datacenter="kiosk"))
+    claimed = {"cam": DevicePlace("c", "554"), "hmi": DevicePlace("a", "22,80")}
+    theirs = SiteDevices("shop", 5, claimed, {"*": 9})
+    updates = Membership.of(theirs, replace(theirs, datacenter="kiosk"))
+    [row] = reported_by(record, "shop", updates, is_primary=True)
+    assert row == SiteDevices("shop", 6, {"hmi": DevicePlace("a", "80")})
+    assert not list(reported_by(record, "shop", updates, is_primary=False))
+
+
+def test_a_new_naming_keeps_the_list_of_withdrawn_names() -> None:
+    former = replace(NAMED, withdrawn=Dated(1, ("plc",)))
+    successor = replace(NAMED, enrolment_id="successor", version_ns=2)
+    assert former.merged(successor) == replace(successor, withdrawn=former.withdrawn)
 
 
 def test_proxies_refuse_the_leaves_of_a_replaced_machine_that_has_served_devices() -> None:

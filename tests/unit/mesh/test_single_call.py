@@ -336,7 +336,7 @@ async def test_a_named_site_is_called_without_asking_its_servers(mesh: Mesh) -> 
     [
         ("shop1", "connect/intentions/check", 200, {}, "create -replace dc:dc1/admin dc:shop1/ssh"),
         ("shop1", "health/connect/ssh", 200, [CRITICAL], "no instance is healthy"),
-        ("shop2", "health/connect/ssh", 200, [], "catalog services -datacenter shop2"),
+        ("shop2", "health/connect/ssh", 200, [], "mesh why admin ssh.shop2"),
         ("shop2", "health/connect/ssh", 500, "rpc error", "shop2 does not respond"),
         ("shop9", "health/connect/ssh", 500, "No path", "no datacenter of this name"),
         ("shop1", "agent/connect/ca/leaf/admin", 403, "Denied", "-service-identity admin"),

@@ -15,12 +15,19 @@ from pathlib import Path
 from proconsul.agent.devices import files
 from proconsul.agent.devices.definitions import definition_of
 from proconsul.agent.devices.files import StoredDevices
-from proconsul.agent.devices.plan import Answer, ServingFacts, addresses_of, host_names, plan
+from proconsul.agent.devices.plan import (
+    Answer,
+    ServingFacts,
+    addresses_of,
+    host_names,
+    plan,
+    udp_addresses,
+)
 from proconsul.agent.devices.registry import DeviceRegistry
 from proconsul.domain.enrolment.devices import AssignmentQuery, DeviceAssignment
 from proconsul.domain.errors import DomainError, UnknownMethodError
 from proconsul.net import outbound
-from proconsul.net.local_addresses import is_own, parse_ip
+from proconsul.net.local_addresses import is_broadcast, is_own, parse_ip
 from proconsul.rpc import methods
 from proconsul.rpc.follow import FIRST_RETRY_S, follow
 from proconsul.runtime.backoff import Backoff
@@ -157,6 +164,7 @@ class DeviceKeeper:
             machine=machine,
             answers=dict(self._answers),
             own_addresses=own_addresses(addresses, served),
+            broadcasts=frozenset(filter(is_broadcast, udp_addresses(devices, self._answers))),
             occupied={name: row for name, row in holders.items() if isinstance(row, Refusal)},
             adoptable={name: row for name, row in holders.items() if isinstance(row, int)},
             adopted=frozenset(self._agent.configured.adopted),

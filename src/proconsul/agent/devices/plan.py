@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from proconsul.agent.devices.files import DevicePlacement, MachineSettings, StoredDevices
 from proconsul.domain.mesh.config_entries.devices import Device
-from proconsul.domain.mesh.device_networks import address_problem
+from proconsul.domain.mesh.device_networks import address_problem, broadcast_problem
 from proconsul.net.local_addresses import is_routable
 from proconsul.util.address import is_ip
 from proconsul.util.refusal import Refusal
@@ -35,6 +35,8 @@ class ServingFacts(Struct, frozen=True):
     """By host name."""
     own_addresses: frozenset[str] = frozenset()
     """Those of the devices' addresses that lead to this machine."""
+    broadcasts: frozenset[str] = frozenset()
+    """Those of the `udp_addresses` that lead to a whole subnet of this machine."""
     occupied: Mapping[str, Refusal] = {}
     """The devices whose ID another registration has."""
     adoptable: Mapping[str, int] = {}
@@ -76,7 +78,7 @@ def _place(
     # The present address comes first, and then IPv4, as Envoy prefers it for added services.
     present = earlier.address if earlier else ""
     ranked = sorted(answer, key=lambda address: (address != present, ":" in address, address))
-    problems = {address: _problem(address, facts, facts.machine) for address in ranked}
+    problems = {address: _problem(device, address, facts, facts.machine) for address in ranked}
     address = next((address for address, problem in problems.items() if not problem), "")
     if not address:
         origin = "" if is_ip(device.address) else f"{device.address} resolves to {ranked[0]}, and "
@@ -92,16 +94,28 @@ def addresses_of(device: Device, answers: Mapping[str, Answer]) -> Answer:
     return (device.address,) if is_ip(device.address) else answers.get(device.address, UNRESOLVED)
 
 
+def udp_addresses(devices: Iterable[Device], answers: Mapping[str, Answer]) -> set[str]:
+    """Returns all addresses to which datagrams may go."""
+    found = (addresses_of(device, answers) for device in devices if device.port_list.udp)
+    return {address for answer in found if isinstance(answer, tuple) for address in answer}
+
+
 def host_names(devices: Iterable[Device]) -> set[str]:
     """Returns the addresses that need DNS."""
     return {device.address for device in devices if not is_ip(device.address)}
 
 
-def _problem(address: str, facts: ServingFacts, machine: MachineSettings) -> Refusal | None:
+def _problem(
+    device: Device, address: str, facts: ServingFacts, machine: MachineSettings
+) -> Refusal | None:
     if problem := address_problem(address, facts.networks):
         return problem
     if address in facts.own_addresses:
         return Refusal(f"{address} is an address of this machine")
+    if device.port_list.udp and (problem := broadcast_problem(address, facts.networks)):
+        return problem
+    if address in facts.broadcasts:
+        return Refusal(f"{address} is the broadcast address of a subnet of this machine")
     if not is_routable(address):
         return Refusal(f"{address} means another host on each machine, such as a metadata service")
     if address_problem(address, machine.networks):

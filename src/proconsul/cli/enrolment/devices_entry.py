@@ -36,6 +36,10 @@ def adoption(site: str, present: Mapping[str, Any], added: Sequence[AddedDevice]
             comments.append(f"{subject} has other options, and gets those of {first.node}")
         elif row.lost:
             comments.append(f"{subject} loses its {plain_text(' and '.join(row.lost))}")
+    if adopted:  # Only each machine knows its users.
+        comments.append(
+            "An adopted device loses its -allow-user: see `proconsul services list` there"
+        )
     devices = [*declared.values(), *(row.device for row in adopted.values())]
     entry = {"Kind": DEVICES, "Name": site, "Devices": devices}
     if meta := present.get("Meta"):

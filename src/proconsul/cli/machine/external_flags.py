@@ -8,6 +8,7 @@ from proconsul.domain.catalog.definitions import is_any_address
 from proconsul.domain.mesh.device_networks import is_group_address
 from proconsul.domain.mesh.device_ports import PORTS_MAX, PortList
 from proconsul.mesh.envoy.external_target import ExternalTarget
+from proconsul.net.local_addresses import is_broadcast
 from proconsul.util.address import is_ip, is_resolvable
 from proconsul.util.command_errors import UsageError
 from proconsul.util.fingerprints import parse_fingerprint
@@ -61,7 +62,7 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
         if name in parsed.given:
             raise UsageError(f"-{name} is for an application of this machine, not for -external")
     host, ports = _host_and_ports(parsed["external"])
-    if ports.udp and is_group_address(host):
+    if ports.udp and (is_group_address(host) or is_broadcast(host)):
         raise UsageError("-external must be the address of one device, and not that of a group")
     for name in () if ports.tcp else _TCP_FLAGS:
         if parsed.given.get(name) not in (None, False, _NONE, "tcp"):

@@ -1,6 +1,7 @@
 """`services list`."""
 
 import shlex
+from collections.abc import Iterator
 
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.cli.command import JSON_FLAG, command, out_result
@@ -9,7 +10,7 @@ from proconsul.cli.reports import table
 from proconsul.config.goflags import Parsed
 from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host.installed import Installed
-from proconsul.host.services import declared, sidecar
+from proconsul.host.services import callers, declared, sidecar
 from proconsul.host.services.listing import (
     InstanceOrigin,
     InstanceState,
@@ -35,6 +36,7 @@ def run(parsed: Parsed) -> None:
         agent = machine.agent(AgentTokenKind.DNS).agent
         instances = list(list_instances(agent.services(), agent.checks().values()))
         adopted = sorted(declared.read_state(machine).adopted)
+        locked_out = list(lost_users(machine, adopted))
     lines = [*table(["ID", "Origin", "Address", "State", "Reason"], map(_cells, instances))]
     if not instances:
         lines = ["This machine serves nothing"]
@@ -45,6 +47,7 @@ def run(parsed: Parsed) -> None:
         remove = machine.command("services remove ID")
         note = f"The entry has adopted {some_names(adopted)}. {remove} deletes the unused files"
         lines.append(printable(note))
+    lines += map(printable, locked_out)
     rows = [
         {
             "ID": row.id,
@@ -57,6 +60,17 @@ def run(parsed: Parsed) -> None:
         for row in instances
     ]
     out_result(parsed, rows, "\n".join(lines))
+
+
+def lost_users(machine: Installed, adopted: list[str]) -> Iterator[str]:
+    """The firewall admits no login user to a declared device. Under -dir, there is no firewall."""
+    for name in adopted if machine.directory is None else ():
+        allowed = callers.read(machine.folder, name)
+        if allowed.is_everybody or allowed.names:
+            yield (
+                f"{name} has lost its -allow-user. Before the adoption, {allowed.describe()} could call it"
+                " directly, and now no login user may"
+            )
 
 
 def _cells(row: ListedInstance) -> list[str]:

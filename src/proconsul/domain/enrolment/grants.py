@@ -14,6 +14,9 @@ that only grows, and is odd while the name is granted. A merge keeps the higher 
 Granting a name that is in force, or withdrawing one that is not, leaves `changes` as it is. If two sides of a
 split change the same grant, the side with more changes wins, even if the other side acted later.
 
+A declared device needs no grant, but its removal is a withdrawal too, so that its certificates are refused.
+The entry may declare it again, unless an operator has withdrawn the name.
+
 A grant belongs to an enrolment. If it belonged to a node name, any invitation could take over the services of
 a dead machine. Any server can make up a grant, as it can create any token.
 
@@ -51,6 +54,8 @@ class Grant(Struct, frozen=True, order=True, omit_defaults=True):
     """The Unix time of the last withdrawal, or 0."""
     cutoffs: Annotated[int, Capability.WITHDRAWALS] = 0
     """The number of the last withdrawal that has ended open connections: `0 <= cutoffs <= withdrawals`."""
+    is_removal: Annotated[bool, Capability.DEVICES] = False
+    """True if the name is withdrawn only because the machine has lost a declared device."""
 
     @property
     def id(self) -> str:
@@ -65,6 +70,11 @@ class Grant(Struct, frozen=True, order=True, omit_defaults=True):
         return self.changes > 0 and not self.is_active
 
     @property
+    def is_barred(self) -> bool:
+        """True if an operator has withdrawn the name, so that no declared device can have it either."""
+        return self.is_withdrawn and not self.is_removal
+
+    @property
     def withdrawals(self) -> int:
         return self.changes // 2
 
@@ -73,27 +83,38 @@ class Grant(Struct, frozen=True, order=True, omit_defaults=True):
 
         With `cuts`, open connections are closed, and `cutoffs` becomes the number of withdrawals so far. That
         also works for a name that is withdrawn already, which keeps the time of its withdrawal if it has one.
+        A declared device was never granted, so its withdrawal counts as the end of a grant.
         """
-        row = self.switched(is_active=False)
+        row = self if self.is_barred else self.switched(is_active=True).switched(is_active=False)
         return replace(
             row,
-            withdrawn_s=now_s if self.is_active else self.withdrawn_s or now_s,
+            withdrawn_s=(self.is_barred and self.withdrawn_s) or now_s,
             cutoffs=row.withdrawals if cuts else row.cutoffs,
         )
 
+    def removed(self, now_s: int, *, cuts: bool) -> Grant:
+        """Returns the row for the loss of a declared device. An operator's withdrawal stays as it is."""
+        return (
+            self if self.is_barred else replace(self.withdrawn(now_s, cuts=cuts), is_removal=True)
+        )
+
     def switched(self, *, is_active: bool) -> Grant:
-        """Returns the row in which the name is granted or not. It changes only the counter `changes`."""
-        return replace(self, changes=self.changes + (is_active != self.is_active))
+        """Returns the row in which the name is granted or not. It changes no other number than `changes`."""
+        if is_active == self.is_active:
+            return self
+        return replace(self, changes=self.changes + 1, is_removal=False)
 
     def scoped(self, scope: str) -> Grant:
         """Returns the row with a branch's prefix, such as `shop7@0:`, which limits it to that branch."""
         return replace(self, enrolment_id=scope + self.enrolment_id)
 
     def merged(self, other: Grant) -> Grant:
-        """Returns this row with the greater of each number."""
+        """Returns this row with the greater of each number. In a tie, an operator's withdrawal wins."""
+        later = max(self, other, key=lambda row: (row.changes, not row.is_removal))
         return replace(
             self,
-            changes=max(self.changes, other.changes),
+            changes=later.changes,
+            is_removal=later.is_removal,
             withdrawn_s=max(self.withdrawn_s, other.withdrawn_s),
             cutoffs=max(self.cutoffs, other.cutoffs),
         )

@@ -44,6 +44,7 @@ from proconsul.domain.federation.membership_rows import (
 )
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.row_maps import grouped, lookup
+from proconsul.domain.federation.site_devices import SiteDevices
 from proconsul.domain.federation.tombstones import TombstoneBatch
 
 # These count the rows of one incarnation of a branch until it prunes them (docs/design/membership-record.md).
@@ -111,6 +112,8 @@ def reported_by(
     roots = updates.branch_roots.get(branch)
     if roots and record.roles.admits(branch, roots.incarnation) and _is_news(record, roots):
         yield roots
+    if is_primary:
+        yield from _removed_devices(record, branch, updates)
     trust = record.trust
     offered = {row for row in updates.trust.pruned().signers if row.datacenter == branch}
     for signer in sorted(offered.difference(trust.signers))[:SIGNERS_MAX]:
@@ -130,6 +133,14 @@ def reported_by(
     yield from _pruning_rows(record, branch, updates)
     declared = (updates.declarations.get(machine.id) for machine in machines)
     yield from fitting_declarations(record, branch, filter(None, declared))
+
+
+def _removed_devices(record: Membership, branch: str, updates: Membership) -> Iterator[SiteDevices]:
+    """Yields the removals that a new primary has missed. A branch can only take its own devices away."""
+    ours = record.site_devices.get(branch)
+    theirs = updates.site_devices.get(branch)
+    if ours and theirs and theirs.version_ns > ours.version_ns and theirs.is_valid:
+        yield replace(ours, version_ns=theirs.version_ns + 1, places=ours.within(theirs.places))
 
 
 def fitting_declarations(

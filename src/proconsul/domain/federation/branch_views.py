@@ -10,7 +10,7 @@ no branch until it is added here:
     revocations of machines, keys and signers   yes                     only for the rows that it gets
     gateways                                    as it has sent them     without private addresses
     grants, declarations and tombstones         yes                     no
-    machines that are named to serve devices    yes                     no
+    declared devices, and who serves them       yes                     no
     a branch's own roots for the mesh           yes                     no
     hashes of tokens                            no                      no
 
@@ -94,6 +94,7 @@ def with_own_rows(common: Membership, record: Membership, branch: str) -> Member
     own = Membership.of(
         *([record.datacenters[branch]] if branch in record.datacenters else []),
         *([record.branch_roots[branch]] if branch in record.branch_roots else []),
+        *([record.site_devices[branch]] if branch in record.site_devices else []),
         *machines,
         *_generations(record, machines),
         *lookup(record.declarations, by_datacenter, branch),
@@ -130,6 +131,7 @@ def sources_of_own_rows(record: Membership, branch: str) -> tuple[object, ...]:
         grouped(record.machines, by_datacenter).get(branch),
         grouped(record.declarations, by_datacenter).get(branch),
         grouped(record.device_grants, by_datacenter).get(branch),
+        record.site_devices.get(branch),
         record.datacenters.get(branch),
         record.branch_roots.get(branch),
         record.generations,

@@ -3,6 +3,7 @@
     event                                                      ends the connections to
     a machine is revoked                                       its services in its datacenter
     a name is withdrawn                                        that service in the machine's datacenter
+    a machine loses a declared device                          that device in the machine's datacenter
     a machine of another branch is revoked                     all services of that branch
     a datacenter is removed, or a full member is confined      all its services
 
@@ -45,6 +46,8 @@ def called_cutoffs(
         if len(named) > BRANCH_NAMES_MAX or named.total() > total or name in roles.removed:
             named.clear()
         by_datacenter[name] = named + Counter({WILDCARD: total - named.total()})
+    for name, row in record.site_devices.items():
+        by_datacenter[name].update(row.cutoffs)
     for holder_name, cuts in (roles.cutoffs or {}).items():
         if cuts and (name := holder_name.rpartition(".")[0]) != here:
             by_datacenter[name][WILDCARD] += 1

@@ -18,9 +18,9 @@ withdrawals. If `db` is granted, withdrawn and granted again, the leaves with th
 the new ones have the number 1. A role has no such number, so its earlier leaves work again if it returns.
 
 A withdrawal is *recent* while its leaves can be valid, and is never dropped then. Each datacenter may have
-8,192 such markers, but a branch only 128 in other datacenters. Beyond that, coarser markers replace them
-until enough leaves have expired: first those of the whole machines with the most withdrawals, and then one
-for the whole datacenter. That also refuses innocent leaves, but only those of the same site.
+8,192 such markers, but a branch only 128 in other datacenters, or 2,048 with declared devices. Beyond that,
+coarser markers replace them until enough leaves have expired: first those of the whole machines with the most
+withdrawals, and then one for the whole datacenter. That also refuses innocent leaves, but only of that site.
 
 The other markers fill the space up to 1,024, or 128 for a branch, and the oldest ones are dropped. They
 include expired withdrawals, because clocks can be wrong, and a site that was cut off may have issued later
@@ -50,6 +50,8 @@ from proconsul.domain.mesh.ca.anchors import grant_marker, holder_domain, role_m
 
 RECENT_MARKERS_MAX = 8192
 """The limit for the recent withdrawals of one datacenter. It adds about 500 kB to each anchor."""
+DEVICE_MARKERS_MAX = 2048
+"""The limit for a branch that the centre lets serve devices, since one write may remove hundreds."""
 WITHDRAWALS_MAX = 32
 """How many of the latest withdrawals of one name from one machine are excluded after they have expired."""
 CUTOFFS_MAX = 256
@@ -102,6 +104,7 @@ class WithdrawalCache:
             _with_withdrawals(record),
             record.roles,
             record.tombstones,
+            set(record.site_devices),
             here,
             expired_s,
         )
@@ -136,7 +139,9 @@ def withdrawals_in(record: Membership, here: str = "", expired_s: int = 0) -> Wi
         recent = {
             row: owner for row, owner in grants.items() if row.withdrawals and row not in expired
         }
-        limit = BRANCH_MARKERS_MAX if is_branch and holder[0] != here else RECENT_MARKERS_MAX
+        limit = RECENT_MARKERS_MAX
+        if is_branch and holder[0] != here:
+            limit = DEVICE_MARKERS_MAX if holder[0] in record.site_devices else BRANCH_MARKERS_MAX
         _add_recent(found, recent, limit)
     found.expired.sort()
     return found

@@ -38,6 +38,7 @@ from proconsul.domain.federation.membership_rows import (
 from proconsul.domain.federation.mesh_trust import BranchRoots, MeshTrust
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.federation.row_maps import differing_keys, lookup, updated
+from proconsul.domain.federation.site_devices import SiteDevices
 from proconsul.domain.federation.ssh_grants import SshGrant
 from proconsul.domain.federation.tombstones import TOMBSTONES, TombstoneBatch, TombstoneTable
 from proconsul.domain.mesh.ca.personal_identities import (
@@ -63,6 +64,7 @@ type Row = (
     | PersonalIdentities
     | SshGrant
     | DeviceGrant
+    | SiteDevices
 )
 
 TRUST = Record("trust", Trust)
@@ -78,6 +80,7 @@ BRANCH_ROOTS = Record("branch-roots", BranchRoots)
 DECLARATIONS = Record("declarations", Declarations)
 SSH_GRANTS = Record("ssh-grant", SshGrant)
 DEVICE_GRANTS = Record("device-grant", DeviceGrant)
+SITE_DEVICES = Record("site-devices", SiteDevices)
 _RECORDS: tuple[Record[Any], ...] = (
     ROLES,
     TRUST,
@@ -95,6 +98,7 @@ _RECORDS: tuple[Record[Any], ...] = (
     PERSONAL_IDENTITIES,
     SSH_GRANTS,
     DEVICE_GRANTS,
+    SITE_DEVICES,
 )
 KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
 """Each row of the record is a row of the system metadata, whose key begins with one of these."""
@@ -120,6 +124,7 @@ class Membership(Struct, frozen=True):
     personal: PersonalIdentities = field(default_factory=PersonalIdentities)
     ssh_grants: Mapping[str, SshGrant] = field(default_factory=dict)
     device_grants: Mapping[str, DeviceGrant] = field(default_factory=dict)
+    site_devices: Mapping[str, SiteDevices] = field(default_factory=dict)
 
     @classmethod
     def of(cls, *rows: Row) -> Membership:
@@ -150,6 +155,7 @@ class Membership(Struct, frozen=True):
             personal=personal,
             ssh_grants=_union({}, (row for row in rows if isinstance(row, SshGrant))),
             device_grants=_union({}, (row for row in rows if isinstance(row, DeviceGrant))),
+            site_devices=_union({}, (row for row in rows if isinstance(row, SiteDevices))),
         )
         batches = {row.id: row for row in rows if isinstance(row, TombstoneBatch)}
         return record._pruned_by(TombstoneTable.of(batches))
@@ -174,6 +180,7 @@ class Membership(Struct, frozen=True):
         if self.personal.changes:
             rows[PERSONAL_IDENTITIES.key()] = PERSONAL_IDENTITIES.encode(self.personal)
         rows |= _encode(SSH_GRANTS, self.ssh_grants) | _encode(DEVICE_GRANTS, self.device_grants)
+        rows |= _encode(SITE_DEVICES, self.site_devices)
         if self.trust.roots:
             rows[TRUST.key()] = TRUST.encode(self.trust)
         if self.mesh.roots:
@@ -206,6 +213,7 @@ class Membership(Struct, frozen=True):
             personal=self.personal.merged(other.personal),
             ssh_grants=_union(self.ssh_grants, other.ssh_grants.values()),
             device_grants=_union(self.device_grants, other.device_grants.values()),
+            site_devices=_union(self.site_devices, other.site_devices.values()),
             tombstones=tombstones,
         )
 

@@ -7,19 +7,20 @@ register a device on its own node, and get its certificates, while none of these
     the machine is not named, or is no longer active
     the name was withdrawn from the machine, which no entry undoes
     the name is a person's identity
-    the address is an IP address outside the machine's networks
+    the address is an IP address outside the machine's networks, or for UDP the broadcast address of one
+    the site's `SiteDevices` lacks the device, because the entry is older than its removal
 
 See docs/design/branches.md.
 """
 
-from collections.abc import Callable, Set
+from collections.abc import Callable, Iterable, Iterator, Set
 
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_enrolment
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.mesh.config_entries.devices import Device
-from proconsul.domain.mesh.device_networks import address_problem
+from proconsul.domain.mesh.device_networks import address_problem, broadcast_problem
 from proconsul.util.address import is_ip
 from proconsul.util.refusal import Refusal
 
@@ -41,14 +42,33 @@ def serving_problem(record: Membership, machine: ListedMachine, device: Device) 
     """Returns why a machine may not serve a device of its own site's entry, or None."""
     if not (networks := networks_of(record, machine)):
         return Refusal("it is not named to serve devices")
-    if record.grant(machine.enrolment_id, device.name, machine.datacenter).is_withdrawn:
+    if record.grant(machine.enrolment_id, device.name, machine.datacenter).is_barred:
         name = f"{machine.datacenter}/{machine.node}"
         return Refusal(
             f"the name is withdrawn until `proconsul machines grant {name} {device.name}`"
         )
     if device.name in record.personal.names:
         return Refusal(f"{device.name} is a person's identity")
-    return address_problem(device.address, networks) if is_ip(device.address) else None
+    if not is_ip(device.address):
+        return None
+    broadcast = broadcast_problem(device.address, networks) if device.port_list.udp else None
+    return address_problem(device.address, networks) or broadcast
+
+
+def permitted(record: Membership, site: str, device: Device) -> Device | None:
+    """Returns a stored entry's device without the ports that were taken away, or None if none is left."""
+    row = record.site_devices.get(site)
+    return row.permitted(device) if row else device
+
+
+def served_by(
+    record: Membership, machine: ListedMachine, devices: Iterable[Device]
+) -> Iterator[Device]:
+    """Yields those devices of its site's stored entry that a machine may serve, with their ports."""
+    for device in devices:
+        left = permitted(record, machine.datacenter, device)
+        if left and not serving_problem(record, machine, left):
+            yield left
 
 
 def application_holder(

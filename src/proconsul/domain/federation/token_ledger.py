@@ -23,6 +23,7 @@ origin would prove nothing. If it has revoked those, the ACL bootstrap has to be
 """
 
 import hashlib
+from collections.abc import Container
 
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.catalog.kubernetes import cluster_of
@@ -30,7 +31,12 @@ from proconsul.domain.enrolment.grants import service_of
 from proconsul.domain.enrolment.token_owners import owner_of
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_enrolment, by_name
-from proconsul.domain.federation.membership_rows import ListedMachine, ListedToken, Revoked
+from proconsul.domain.federation.membership_rows import (
+    ListedMachine,
+    ListedToken,
+    Revocation,
+    Revoked,
+)
 from proconsul.domain.federation.removed_people import is_of_removed_person
 from proconsul.domain.federation.row_maps import lookup
 
@@ -136,6 +142,13 @@ class TokenLedger:
         """
         token = self.listed(secret)
         return token if token and token.kind and self.is_valid(token) else None
+
+    def withdrawn(
+        self, machine: ListedMachine, services: Container[str], now_s: int
+    ) -> list[Revocation]:
+        """Returns the revocations of a machine's tokens for these names. No later grant revives them."""
+        tokens = (row for row in self.rows_of(machine) if service_of(row.kind) in services)
+        return [Revocation(Revoked.TOKEN, row.id, now_s, "withdrawn") for row in tokens]
 
     def rows_of(self, machine: ListedMachine) -> list[ListedToken]:
         """Returns the rows of all tokens that a machine has or had."""

@@ -50,10 +50,7 @@ def special_address(text: str) -> Refusal | None:
 
 
 def is_group_address(host: str) -> bool:
-    """Returns True for a multicast address, and for the broadcast address of all networks.
-
-    The kernel refuses that of one network, since Envoy's sockets lack SO_BROADCAST.
-    """
+    """Returns True for a multicast address, and for the broadcast address of all networks."""
     try:
         address = _unmapped(host)
     except ValueError:
@@ -69,6 +66,20 @@ def address_problem(text: str, networks: Collection[str]) -> Refusal | None:
     if any(address in ip_network(network) for network in networks):
         return None
     return Refusal(f"{text} is outside its networks ({', '.join(networks)})")
+
+
+def broadcast_problem(text: str, networks: Collection[str]) -> Refusal | None:
+    """Returns a refusal if an IP address is the broadcast address of the smallest network that has it.
+
+    A router may pass such a datagram to all hosts, although the machine's kernel sees an ordinary address.
+    """
+    address = _unmapped(text)
+    containing = (row for row in map(ip_network, networks) if address in row)
+    network = min(containing, key=lambda row: row.num_addresses, default=None)
+    has_broadcast = isinstance(network, IPv4Network) and network.num_addresses > 2  # RFC 3021
+    if network and has_broadcast and address == network.broadcast_address:
+        return Refusal(f"{text} is the broadcast address of {network}")
+    return None
 
 
 def _unmapped(text: str) -> IPv4Address | IPv6Address:

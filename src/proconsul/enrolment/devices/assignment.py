@@ -2,7 +2,7 @@
 
 from proconsul.domain.enrolment.devices import AssignmentQuery, DeviceAssignment
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.federation.served_devices import networks_of, serving_problem
+from proconsul.domain.federation.served_devices import networks_of, served_by
 from proconsul.domain.mesh.config_entries.devices import DEVICES
 from proconsul.rpc.table import Call
 from proconsul.server.acl.device_tokens import machine_with_agent_token
@@ -34,5 +34,5 @@ def _assignment(context: ServerContext, secret: str) -> DeviceAssignment:
     declared = context.store.config_entries.devices(context.datacenter).devices or ()
     return DeviceAssignment(
         networks=networks_of(record, machine),
-        devices=tuple(row for row in declared if not serving_problem(record, machine, row)),
+        devices=tuple(served_by(record, machine, declared)),
     )

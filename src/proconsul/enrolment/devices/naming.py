@@ -6,11 +6,11 @@ See docs/design/branches.md.
 """
 
 import logging
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from copy import replace
 from itertools import filterfalse
 
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.invitations import Invitation, Predecessor
 from proconsul.domain.errors import GrantRefusedError
 from proconsul.domain.federation.device_grants import DeviceGrant
@@ -24,6 +24,7 @@ from proconsul.domain.mesh.config_entries.devices import DevicesConfigEntry
 from proconsul.domain.mesh.device_networks import parse_networks
 from proconsul.server.acl.other_sites import OtherSites
 from proconsul.server.context import ServerContext
+from proconsul.server.writes import device_removals
 
 log = logging.getLogger("proconsul.enrolment")
 
@@ -70,17 +71,55 @@ def checked_networks(context: ServerContext, texts: Collection[str]) -> tuple[st
 
 
 async def assign(context: ServerContext, machine: ListedMachine, networks: tuple[str, ...]) -> None:
-    """Replaces a machine's networks, on the leader. Without any, it no longer serves devices."""
-    name = f"{machine.datacenter}/{machine.node}"
-    async with context.exclusively(f"devices of {name}"):
-        earlier = context.membership.refresh().device_grants.get(name)
+    """Replaces a machine's networks, on the leader, and withdraws the devices that it loses by that."""
+    site = machine.datacenter
+    name = f"{site}/{machine.node}"
+    async with device_removals.exclusively(context, site):
+        record = context.membership.refresh()
+        earlier = record.device_grants.get(name)
+        if earlier is None or earlier.enrolment_id != machine.enrolment_id:
+            await _bar(context, machine, _withdrawn_earlier(record, machine))
         version_ns = max(context.unix_ns(), earlier.version_ns + 1 if earlier else 0)
         await context.membership.commit(
             DeviceGrant(
-                machine.datacenter, machine.node, machine.enrolment_id, version_ns, networks
+                site, machine.node, machine.enrolment_id, version_ns, networks, machine.incarnation
             )
         )
+        await device_removals.end_devices(context, machine, _lost(record, machine, networks))
+    await device_removals.follow_entry(context, site, is_written=False)
     log.info("set the networks of devices: machine=%s networks=%s", name, ",".join(networks))
+
+
+def _lost(record: Membership, machine: ListedMachine, networks: tuple[str, ...]) -> set[str]:
+    """Returns the devices that a machine loses by these networks.
+
+    A repeated withdrawal names all devices without a grant, because the first one may have been interrupted.
+    """
+    row = record.site_devices.get(machine.datacenter)
+    places = row.places if row else {}
+    if not (networks or networks_of(record, machine)):
+        return places.keys() - record.granted(machine.datacenter).get(machine.enrolment_id, ())
+    served = device_removals.names_within(places, networks_of(record, machine))
+    return served - device_removals.names_within(places, networks)
+
+
+def _withdrawn_earlier(record: Membership, machine: ListedMachine) -> set[str]:
+    """Returns the names that were withdrawn from the last named machine with this name.
+
+    Without one, it may succeed any machine that its site had before a removal.
+    """
+    rows = lookup(record.device_grants, by_datacenter, machine.datacenter)
+    namesakes = [row for row in rows if row.node == machine.node]
+    earlier = namesakes or [row for row in rows if row.incarnation < machine.incarnation]
+    return {name for row in earlier for name in row.withdrawn.value}
+
+
+async def _bar(context: ServerContext, machine: ListedMachine, names: Iterable[str]) -> None:
+    """Withdraws those of a predecessor's names that the machine has never been granted."""
+    record = context.membership.current
+    grants = (record.grant(machine.enrolment_id, name, machine.datacenter) for name in names)
+    withdrawn = [replace(row, changes=2) for row in sorted(grants) if not row.changes]
+    await context.membership.commit(*withdrawn, about=machine.datacenter)
 
 
 def declared_elsewhere(
@@ -131,13 +170,8 @@ async def redeem(context: ServerContext, invitation: Invitation, machine: Listed
         return
     # Without networks it gets the withdrawals too, because the centre may name it later.
     former = invitation.replaces and _listed(record, invitation.replaces)
-    withdrawn = [
-        Grant(machine.enrolment_id, row.service, changes=2)
-        for row in (grants_of(record, former) if former else ())
-        if row.is_withdrawn
-        and not record.grant(machine.enrolment_id, row.service, machine.datacenter).changes
-    ]
-    await context.membership.commit(*withdrawn, about=machine.datacenter)
+    grants = grants_of(record, former) if former else ()
+    await _bar(context, machine, (row.service for row in grants if row.is_barred))
     if networks:
         await assign(context, machine, networks)
 

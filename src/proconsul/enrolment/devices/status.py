@@ -7,6 +7,7 @@ has arrived there, and the machine has applied it.
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
+from copy import replace
 from typing import NamedTuple
 
 from proconsul.domain.catalog.types import (
@@ -26,7 +27,12 @@ from proconsul.domain.enrolment.device_reports import (
 )
 from proconsul.domain.enrolment.devices import DECLARED_META, refusal_id
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.served_devices import named_machines, networks_of, serving_problem
+from proconsul.domain.federation.served_devices import (
+    named_machines,
+    networks_of,
+    permitted,
+    serving_problem,
+)
 from proconsul.domain.mesh.config_entries.devices import Device, DevicesConfigEntry
 from proconsul.domain.options import NodeSpecificRequest
 from proconsul.enrolment.devices.adoption import added_devices
@@ -42,6 +48,9 @@ from proconsul.util.refusal import Refusal
 
 RESPONSE_S = 5.0
 _NOT_YET = "it has not applied the entry yet, which needs this release and a shared Envoy there"
+_REMOVED = (
+    "removed since this entry was written: to serve it again, repeat `proconsul config write`"
+)
 
 
 class MachineVerdict(NamedTuple):
@@ -106,16 +115,26 @@ def evaluate(
     """Yields the status of each device. `catalogs` has the rows of each named machine, or why it cannot."""
     machines = named_machines(record, entry.name)
     for device in entry.devices or ():
+        left = permitted(record, entry.name, device)
         verdicts = {}
         for machine in machines:
             rows = catalogs[machine.node]
-            if problem := serving_problem(record, machine, device):
+            if left is None:
+                verdicts[machine.node] = MachineVerdict(
+                    DeviceState.NOT_SERVED, f"it was {_REMOVED}"
+                )
+            elif problem := serving_problem(record, machine, device):
                 verdicts[machine.node] = MachineVerdict(DeviceState.NOT_SERVED, problem.reason)
             elif isinstance(rows, Refusal):
                 verdicts[machine.node] = MachineVerdict(DeviceState.UNKNOWN, rows.reason)
             else:
-                verdicts[machine.node] = rows.evaluate(device)
-        yield _combined(device, entry.name, verdicts)
+                verdicts[machine.node] = rows.evaluate(left)
+        status = _combined(device, entry.name, verdicts)
+        if left and left != device:
+            note = f"the port {device.port_list.without(left.port_list)} was {_REMOVED}"
+            reason = "; ".join(filter(None, (status.reason, note)))
+            status = replace(status, ports=str(left.port_list), reason=reason)
+        yield status
 
 
 def _combined(device: Device, site: str, verdicts: Mapping[str, MachineVerdict]) -> DeviceStatus:

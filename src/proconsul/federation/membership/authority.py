@@ -22,6 +22,7 @@ that is neither revoked nor under a retired root. These are the other kinds:
     personal identities       all                      none                      the higher counts
     a person's SSH access     all                      none                      each later setting
     who serves devices        all                      none                      the later version
+    a site's devices          all                      its own removals          the later version
     tombstones                all                      its own, or signed        all batches
 
 A merge of the agents' CA keeps the signers of both copies. The permanent revocation of a pruned server wins

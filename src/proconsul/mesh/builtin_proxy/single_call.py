@@ -251,9 +251,8 @@ class SingleCall:
         if has_output or not self._opening.is_http:
             return
         if self._exchanges.has_request or await self._mismatch(route, got_http_response=True):
-            sides = map(command_word, (self._source, f"{route.service}.{route.datacenter}"))
             hint = (
-                f"See `proconsul mesh why {' '.join(sides)}`."
+                self._see_why(route)
                 if self._exchanges.awaits_response
                 else "The input is no complete HTTP request, such as 'GET / HTTP/1.0\\r\\n\\r\\n'."
             )
@@ -368,8 +367,13 @@ class SingleCall:
             return None
         return (
             "no instance has answered, and the catalog shows none in the mesh to this token."
-            f" See `proconsul catalog services -datacenter {there}`."
+            f" {self._see_why(route)}"
         )
+
+    def _see_why(self, route: DialRoute) -> str:
+        """That command also knows why a declared device is not served."""
+        sides = map(command_word, (self._source, f"{route.service}.{route.datacenter}"))
+        return f"See `proconsul mesh why {' '.join(sides)}`."
 
     async def _denial(self, route: DialRoute) -> str | None:
         """Returns a diagnosis if the intentions are known to deny the call."""

@@ -11,7 +11,7 @@ from msgspec import UNSET, UnsetType
 from proconsul.cluster.peer_admission import datacenters_of, machine_of
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.enrolment.grants import service_of
-from proconsul.domain.enrolment.machines import PROCESS_ROLES
+from proconsul.domain.enrolment.machines import AGENT, PROCESS_ROLES
 from proconsul.domain.enrolment.token_owners import owner_of
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.exclusions import (
@@ -36,6 +36,7 @@ from proconsul.domain.mesh.ca.types import CASignRequest, Requester
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc.blocking import next_change
+from proconsul.server.acl.device_tokens import serves_device
 from proconsul.server.context import ServerContext
 
 NAMES_MAX = 256
@@ -98,6 +99,7 @@ async def record_leaf(
         return ()
     record = context.membership.refresh()
     token = _machine_token(context, request.token)
+    _check_device(context, token, request.token, folded(service).removesuffix(SIDECAR_SUFFIX))
     owner = token and Requester(token.datacenter, token.enrolment_id)
     known = dict.fromkeys(row for row in (request.requester, owner) if row)
     requesters = sorted(known, key=lambda row: not row.enrolment_id)
@@ -119,6 +121,17 @@ async def record_leaf(
             markers.append(grant_marker(machine, grant.service, grant.withdrawals))
         markers.append(machine)
     return tuple(markers)
+
+
+def _check_device(
+    context: ServerContext, token: ListedToken | None, secret: str, name: str
+) -> None:
+    """Refuses a device that was removed since the request was authorized. Its leaf would stay valid."""
+    if token is None or token.kind != AGENT:
+        return
+    grant = context.membership.current.grant(token.enrolment_id, name, token.datacenter)
+    if grant.is_withdrawn and not serves_device(context, secret, name):
+        raise PermissionDeniedError(f"{token.node} no longer serves the device {name}")
 
 
 def with_certified_name(service: str, earlier: tuple[str, ...] | None) -> tuple[str, ...]:

@@ -46,6 +46,7 @@ from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import changing_shares
 from proconsul.server.reads import RequestError, refuse
+from proconsul.server.writes.device_removals import follow_entry
 from proconsul.state.directories import is_current, stored_records
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, filter_rows, map_rows
@@ -179,4 +180,8 @@ class Directories:
         written = [row.entry for row in shares if isinstance(row.entry, c.SharedKeysConfigEntry)]
         async with changing_shares(context, written) if shares else nullcontext():
             await check_final_state(context, command.changes)
-            return await context.apply(MessageType.ENTRY_TRANSACTION, command) is True
+            is_stored = await context.apply(MessageType.ENTRY_TRANSACTION, command) is True
+        for row in command.changes:
+            if is_stored and row.kind == c.DEVICES and row.op != KEEP:
+                await follow_entry(context, row.name, is_written=True)
+        return is_stored

@@ -63,6 +63,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import changing_shares
 from proconsul.server.reads import RequestError, refuse
 from proconsul.server.subsystem import Subsystem
+from proconsul.server.writes.device_removals import follow_entry
 from proconsul.util import unsupported
 
 _COSTLY_TO_VALIDATE = (c.ServiceIntentionsConfigEntry, c.ServiceResolverConfigEntry, c.EdgeEntry)
@@ -76,6 +77,13 @@ class ConfigEntries:
         self._changing_chain = changing_chain
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
+        """Returns True if the entry is stored. Even an unchanged one declares its devices again."""
+        is_stored = await self._write(request, call)
+        if is_stored and request.entry.KIND == c.DEVICES:
+            await follow_entry(self._context, request.entry.name, is_written=True)
+        return is_stored
+
+    async def _write(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
         context = self._context
         given = request.entry
         refuse(excess_in_entry(given))

@@ -5,7 +5,7 @@ No ACL rule and no description gives that permission. The membership record has 
 
 from proconsul.domain.enrolment.machines import AGENT
 from proconsul.domain.federation.membership_rows import ListedMachine
-from proconsul.domain.federation.served_devices import serving_problem
+from proconsul.domain.federation.served_devices import served_by
 from proconsul.server.context import ServerContext
 
 
@@ -26,4 +26,4 @@ def serves_device(context: ServerContext, secret: str, name: str | None) -> bool
     devices = [row for row in declared if name in (None, row.name)]
     machine = machine_with_agent_token(context, secret) if devices else None
     record = context.membership.current
-    return machine is not None and any(not serving_problem(record, machine, row) for row in devices)
+    return machine is not None and any(served_by(record, machine, devices))

@@ -18,7 +18,7 @@ from proconsul.domain.acl.types import AUTH_METHOD_NAME, IDENTITY_NAME
 from proconsul.domain.enrolment.agent_ca import Root, Trust
 from proconsul.domain.enrolment.declarations import Declarations, are_valid
 from proconsul.domain.enrolment.grants import Grant
-from proconsul.domain.federation.device_grants import DeviceGrant
+from proconsul.domain.federation.device_grants import WITHDRAWN_MAX, DeviceGrant
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import (
     Endorsement,
@@ -35,6 +35,7 @@ from proconsul.domain.federation.mesh_trust import (
 )
 from proconsul.domain.federation.pruning import BATCH_BYTES_MAX, BATCH_FINGERPRINTS_MAX
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.site_devices import SiteDevices
 from proconsul.domain.federation.ssh_grants import SshGrant
 from proconsul.domain.federation.tombstones import FINGERPRINT_BYTES, TombstoneBatch
 from proconsul.domain.federation.topology import RELAYS_MAX, Topology
@@ -155,6 +156,7 @@ class _Validator:
             personal=self._valid_identities(rows.personal),
             ssh_grants=_where(rows.ssh_grants, self._is_valid_ssh_grant),
             device_grants=_where(rows.device_grants, self._is_valid_device_grant),
+            site_devices=_where(rows.site_devices, self._are_valid_devices),
         )
 
     def _is_count(self, number: int) -> bool:
@@ -219,7 +221,18 @@ class _Validator:
             is_normal
             and _is_id(row.id)
             and _is_id(row.enrolment_id)
+            and all(self._is_count(at // 10**9) for at in (row.version_ns, row.withdrawn.at_ns))
+            and self._is_count(row.incarnation)
+            and len(row.withdrawn.value) <= WITHDRAWN_MAX
+            and not any(map(name_problem, row.withdrawn.value))
+        )
+
+    def _are_valid_devices(self, row: SiteDevices) -> bool:
+        return (
+            row.is_valid
+            and _DATACENTER.fullmatch(row.datacenter) is not None
             and self._is_count(row.version_ns // 10**9)
+            and all(count and self._is_count(count) for count in row.cutoffs.values())
         )
 
     def _is_valid_trust(self, trust: Trust) -> bool:

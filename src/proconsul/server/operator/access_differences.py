@@ -28,8 +28,11 @@ from proconsul.domain.base import deep_equal
 from proconsul.domain.diagnosis import changes as c
 from proconsul.domain.enrolment.machines import POLICY_RULES
 from proconsul.domain.enrolment.namesakes import Choices
+from proconsul.domain.federation.deletions import missing_ports
+from proconsul.domain.federation.served_devices import application_holder
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.service_failover import ServiceFailoverConfigEntry
 from proconsul.domain.mesh.destination_names import scope_of, with_scope
 from proconsul.domain.mesh.intentions.entries import intentions_of, merged
@@ -51,6 +54,7 @@ from proconsul.state.table import (
 )
 from proconsul.state.tables import Tables
 from proconsul.util.gocase import go_lower
+from proconsul.util.listing import some_names
 from proconsul.util.printable import TEXT_CHARS_MAX
 from proconsul.util.redact import HIDDEN
 from proconsul.util.steps import Steps
@@ -106,7 +110,9 @@ class AccessComparison:
         saved = yield from _intentions(self.saved)
         found = [*self._bootstrap(), *self._queries()]
         found += yield from _compare(now, saved, _intention)
-        found += yield from _compare(self.present.config_entries, self.saved.config_entries, _entry)
+        found += yield from _compare(
+            self.present.config_entries, self.saved.config_entries, self._entry
+        )
         describers: tuple[tuple[Any, Callable[[_Pair], RestoreDifference | None]], ...] = (
             (TOKENS, self._token),
             (POLICIES, lambda pair: _linked(c.POLICY, pair, restricting)),
@@ -117,6 +123,33 @@ class AccessComparison:
         for table, describe in describers:
             found += yield from _compare(table.rows(self.present), table.rows(self.saved), describe)
         return tuple(sorted(found, key=lambda row: (not row.gives_access, row.kind, row.name)))
+
+    def _entry(self, pair: _Pair) -> RestoreDifference | None:
+        if not isinstance(pair.saved, kinds.DevicesConfigEntry):
+            return _entry(pair)
+        details = "; ".join(self._returning_devices(pair.saved, pair.now))
+        return pair.listed(kinds.DEVICES, pair.saved.name, details, gives_access=True)
+
+    def _returning_devices(
+        self, saved: kinds.DevicesConfigEntry, now: kinds.DevicesConfigEntry | None
+    ) -> Iterator[str]:
+        """Describes the devices that return, beginning with those that a write would refuse."""
+        now = now or kinds.DevicesConfigEntry(name=saved.name)
+
+        def declared_in(site: str) -> set[str]:
+            entry = self.saved.config_entries.get(entry_key(kinds.DEVICES, site))
+            return entry.names if isinstance(entry, kinds.DevicesConfigEntry) else set()
+
+        record = self.ledger.record
+        added = saved.names - now.names
+        while found := application_holder(record, added, declared_in):
+            name, machine = found
+            added.remove(name)
+            yield f"{name} could call as the application on {machine.datacenter}/{machine.node}"
+        for name in sorted(added.intersection(record.personal.names)):
+            yield f"{name} is a person's identity, and is not served"
+        if names := [key.device or "" for key in missing_ports(saved, now)]:
+            yield f"returns {some_names(names)}"
 
     def _token(self, pair: _Pair) -> RestoreDifference | None:
         token: ACLToken = pair.row

@@ -33,6 +33,7 @@ from proconsul.domain import errors
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.diagnosis import changes as c
 from proconsul.domain.errors import DomainError
+from proconsul.domain.mesh.config_entries.devices import DEVICES
 from proconsul.domain.operator.restore import RestoreReport
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
 from proconsul.raft.core.types import LeadershipLost
@@ -71,6 +72,7 @@ from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import SNAPSHOT_VERSION
 lazy from proconsul.raft.snapshot_archive import ArchiveError, ArchiveMeta, read_archive
 lazy from proconsul.server.context import ServerContext
+lazy from proconsul.server.writes.device_removals import follow_entry
 
 if TYPE_CHECKING:
     from proconsul.server.leadership.leader import ServerLeadership
@@ -212,6 +214,9 @@ class Restorer:
             unmade = await self._reassert(barrier=failure is None)
         if problem := failure or unmade:
             raise problem
+        for row in report.returning if request.restores_access else ():
+            if row.kind == DEVICES:
+                await follow_entry(self._context, row.name, is_written=True)
         return report
 
     async def _replace(
