@@ -75,7 +75,9 @@ def test_the_record_has_each_call_once_with_its_bytes_or_an_unknown_end(tmp_path
         first, second = _rows(site)
         assert (first["Person"], first["Target"]) == (PERSON, "plc.hub:502")
         assert (first["BytesSent"], first["BytesReceived"]) == (len(REQUEST), len(RESPONSE))
-        assert first["Key"] in subprocess.check_output(["ssh-keygen", "-lf", site.key], text=True)
+        assert first["Key"] in subprocess.check_output(
+            ["ssh-keygen", "-lf", site.keys[PERSON]], text=True
+        )
         assert (second["BytesSent"], second["Ended"]) == (None, "")
 
         def callers() -> list[str]:

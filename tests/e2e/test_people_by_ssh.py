@@ -95,8 +95,7 @@ class Company(ExitStack):
         self.hub.run("hostname hub; proconsul setup -datacenter main -role server,gateway")
         self.door.run("hostname door")
         self._join_factory(Node(box, "factory1", "box", "server,gateway"))
-        for name in "carl.pub", "ada.pub":
-            save(self.hub, name, self.laptop.key)
+        save(self.hub, "carl.pub", self.laptop.key)
 
     def _join_factory(self, box: Node) -> None:
         grants = " ".join(f"-service {name}" for name in (*DEVICES, "ssh"))
@@ -305,6 +304,11 @@ def _sign_in_as_a_colleague(company: Company) -> None:
     vault = company.start_provider()
     save(hub, "staff.json", json.dumps(configure_vault(vault, [CALLBACK])))
     hub.run("proconsul acl auth-method create -name staff -type oidc -config @staff.json")
+    laptop.run(
+        "ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/ada; printf '%s\\n'"
+        " 'Match user ada@example.com' 'IdentityFile /root/.ssh/ada' 'Match all' >> /root/.ssh/config"
+    )
+    save(hub, "ada.pub", laptop.run("cat /root/.ssh/ada.pub"))
     hub.run(company.step("add_sign_in"))
     hub.run(
         "proconsul acl binding-rule create -method staff -bind-type role -bind-name people-dial"

@@ -29,7 +29,7 @@ def create_key(path: Path) -> str:
 
 
 class EntranceSite:
-    """All its people have the key in `key`, and the identity `contractor`."""
+    """Each added person has her own key, and the identity `contractor`. Other users have `key`."""
 
     agent: Process
     entrance: Process
@@ -45,7 +45,8 @@ class EntranceSite:
         self._address = f"{LOOPBACK}:{self._ports['http']}"
         self.client = Client(address=self._address, token=self._management)
         self.key = self.directory / "key"
-        self._public_key = create_key(self.key)
+        create_key(self.key)
+        self.keys: dict[str, Path] = {}
 
     def start(self, environment: dict[str, str]) -> None:
         tokens = {kind: str(uuid.uuid4()) for kind in ("agent", "ssh")}
@@ -82,10 +83,12 @@ class EntranceSite:
         return process
 
     def add_person(self, name: str) -> None:
+        self.keys[name] = self.directory / f"key-{len(self.keys)}"
+        public_key = create_key(self.keys[name])
         until(
             lambda: self.client.operator.set_ssh_access(
                 name=name,
-                keys=[self._public_key],
+                keys=[public_key],
                 identity="contractor",
                 expires_s=int(time.time()) + 3600,
             ),
@@ -116,7 +119,7 @@ class EntranceSite:
     def ssh(self, user: str, *options: str, port: int = 0) -> list[str]:
         """Returns the command line of OpenSSH for the entrance, or for the server at another port."""
         return [
-            "ssh", "-F", "none", "-i", str(self.key), "-p", str(port or self.port),
+            "ssh", "-F", "none", "-i", str(self.keys.get(user, self.key)), "-p", str(port or self.port),
             "-o", "BatchMode=yes", "-o", "IdentitiesOnly=yes", "-o", "IdentityAgent=none",
             "-o", "StrictHostKeyChecking=accept-new",
             "-o", f"UserKnownHostsFile={self.directory}/known_hosts",

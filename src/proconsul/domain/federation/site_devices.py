@@ -59,10 +59,10 @@ class SiteDevices(Struct, frozen=True):
     """It is never pruned, so it also binds the successor of a removed site. Its keys are sorted."""
 
     datacenter: str
-    version_ns: int = 0
+    version_ns: Annotated[int, Capability.DEVICES] = 0
     """The primary's Unix time of the last write. Any other change adds 1, so a later write still wins."""
-    places: Annotated[dict[str, DevicePlace], Capability.DEVICES] = field(default_factory=dict)
-    cutoffs: Annotated[dict[str, int], Capability.DEVICES] = field(default_factory=dict)
+    places: dict[str, DevicePlace] = field(default_factory=dict)
+    cutoffs: dict[str, int] = field(default_factory=dict)
     """How often a machine has lost each name, which ends the connections to it. `*` stands for any."""
 
     @property

@@ -55,7 +55,7 @@ async def follow_entry(context: ServerContext, site: str, *, is_written: bool) -
         record = context.membership.refresh()
         declared = places_of(context.store.config_entries.devices(site))
         if (earlier := record.site_devices.get(site)) is None:
-            version_ns = context.unix_ns() if is_written else 0
+            version_ns = context.unix_ns() if is_written else 1
             await context.membership.commit(SiteDevices(site, version_ns, declared))
             return
         places = declared if is_written else earlier.within(declared)
