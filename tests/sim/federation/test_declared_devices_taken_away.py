@@ -74,7 +74,6 @@ def test_the_certificate_of_a_lost_device_is_refused_until_it_gets_a_new_one(
     declare(hub, "dc2", *devices)
     hub.run(f"machines grant -devices {NETWORK} dc2/t1")
     assert accepted() == []
-    federation.sleep(60)  # The agent renews an excluded leaf by then.
     leaves = {name: leaf_of(box, name) for name in names}
     assert accepted() == ["plc", "hmi", "cam"]
     hub.run("config delete -kind devices -name dc2")

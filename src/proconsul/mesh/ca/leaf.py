@@ -11,7 +11,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from copy import replace
 from functools import partial
 from operator import attrgetter
@@ -145,6 +145,11 @@ class LeafManager:
         hit = await self._usable(entry)
         if not hit:
             await self._fetch_shared(entry)
+        elif (
+            entry.is_excluded and not min_index
+        ):  # Its name may have returned since the last attempt.
+            with suppress(ProconsulError, TimeoutError):
+                await self._fetch_shared(entry)
         cert = entry.cert
         assert cert is not None
         if min_index:
