@@ -87,10 +87,7 @@ async def create(
     roles = tuple(role for role in ROLES if role in wanted) or (SERVER, GATEWAY)
     pins = tuple(map(pin_of, trusted_roots(context)))
     is_branch = admitting.is_branch(site.datacenter)
-    if EDGE in roles and (refusal := check_edge(context, site.datacenter, is_branch=is_branch)):
-        raise DomainError(refusal.reason)
-    if SSH in roles and (refusal := check_entrance(context, site.datacenter, is_branch=is_branch)):
-        raise DomainError(refusal.reason)
+    _check_entry_roles(context, site.datacenter, roles, is_branch=is_branch)
     _check_usable(context, request, roles, site)
     networks = request.device_networks and naming.checked_networks(context, request.device_networks)
     if not is_branch:
@@ -132,20 +129,7 @@ async def create(
         replaces=predecessor,
         device_networks=networks,
     )
-    warnings = _warnings(context, site, request.replaces) if SERVER in roles else ()
-    if request.uses is None and invitation.uses_max < servers:
-        warnings += (
-            f"{site.datacenter} awaits {servers} servers, but this invitation admits one machine."
-            " Give -uses, or invite each machine with the same -servers.",
-        )
-    warnings += tuple(naming.unserved_warnings(context, invitation))
-    warnings += tuple(_role_warnings(context.membership.roles, admitting, request))
-    if SERVER in roles and site.datacenter in admitting.outbound_only:
-        warnings += tuple(_address_warnings(context, site.datacenter, admitting.topology))
-    if site.datacenter in admitting.branches - context.membership.roles.branches:
-        warnings += new_branch_warnings(
-            context.store.tables.config_entries.values(), site.datacenter
-        )
+    warnings = tuple(_warnings(context, request, site, admitting, invitation))
     await context.update_record(INVITATIONS, lambda _: invitation, invitation.id)
     await _revoke_planted(context, site.datacenter)
     await context.membership.commit(admitting)
@@ -207,6 +191,30 @@ async def _revoke_planted(context: ServerContext, datacenter: str) -> None:
         await context.membership.commit(*planted)
 
 
+def _warnings(
+    context: ServerContext,
+    request: inv.InviteRequest,
+    site: Site,
+    admitting: Roles,
+    invitation: inv.Invitation,
+) -> Iterator[str]:
+    """Yields what an operator has to know about an invitation that is not stored yet."""
+    name = site.datacenter
+    if SERVER in invitation.roles:
+        yield from _server_warnings(context, site, request.replaces)
+    if request.uses is None and invitation.uses_max < invitation.servers:
+        yield (
+            f"{name} awaits {invitation.servers} servers, but this invitation admits one machine."
+            " Give -uses, or invite each machine with the same -servers."
+        )
+    yield from naming.unserved_warnings(context, invitation)
+    yield from _role_warnings(context.membership.roles, admitting, request)
+    if SERVER in invitation.roles and name in admitting.outbound_only:
+        yield from _address_warnings(context, name, admitting.topology)
+    if name in admitting.branches - context.membership.roles.branches:
+        yield from new_branch_warnings(context.store.tables.config_entries.values(), name)
+
+
 def _address_warnings(context: ServerContext, name: str, topology: Topology) -> Iterator[str]:
     """Yields a warning if a move of the hub would strand the outbound-only site `name`."""
     if not context.is_branch and (address := sole_bare_address(context, topology)):
@@ -229,7 +237,7 @@ def _role_warnings(before: Roles, after: Roles, request: inv.InviteRequest) -> I
         )
 
 
-def _warnings(context: ServerContext, site: Site, replaced: str) -> tuple[str, ...]:
+def _server_warnings(context: ServerContext, site: Site, replaced: str) -> tuple[str, ...]:
     """Returns what an operator has to know before the invited servers join."""
     name = site.datacenter
     if name in context.membership.roles.removed:
@@ -251,6 +259,16 @@ def _warnings(context: ServerContext, site: Site, replaced: str) -> tuple[str, .
             " all lost, follow docs/how-to/runbooks/lost-datacenter.md.",
         )
     return ()
+
+
+def _check_entry_roles(
+    context: ServerContext, datacenter: str, roles: tuple[str, ...], *, is_branch: bool
+) -> None:
+    """Raises `DomainError` if the datacenter cannot have the edge or the SSH entrance among `roles`."""
+    if EDGE in roles and (refusal := check_edge(context, datacenter, is_branch=is_branch)):
+        raise DomainError(refusal.reason)
+    if SSH in roles and (refusal := check_entrance(context, datacenter, is_branch=is_branch)):
+        raise DomainError(refusal.reason)
 
 
 def _check_usable(

@@ -119,17 +119,34 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
     """Returns all Envoy resources of a sidecar. Equal snapshots give equal bytes."""
     service = snapshot.leaf.service
     config = snapshot.config
-    protocol = snapshot.protocol
-    settings = Settings(config)
-    timeout_s = settings.seconds("local_request_timeout_ms")
-    inbound = Inbound(
+    assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
+    assembly.add("the callers", tls.callers_secret, snapshot.trust)
+    application = (snapshot.application, snapshot.application_socket, snapshot.has_ipv6)
+    last_hop = (snapshot.device, snapshot.application_tls)
+    assembly.add(LOCAL_APP, _application, *application, snapshot.protocol, config, *last_hop)
+    _add_public_listener(assembly, snapshot)
+    for bind, upstream in _usable_upstreams(snapshot, assembly):
+        _add_upstream(assembly, snapshot, bind, upstream)
+    if snapshot.outbound:
+        add_outbound(assembly, service, snapshot.outbound, snapshot.trust.cutoffs)
+    for path in snapshot.exposed:
+        hosts = (snapshot.public, snapshot.application.host, snapshot.agent_address)
+        part = f"exposed port {path.listener_port}"
+        timeout_s = _connect_timeout_s(Settings(config))
+        assembly.add(part, _exposed, path, *hosts, snapshot.has_ipv6, timeout_s)
+    return assembly.finish()
+
+
+def _inbound(snapshot: SidecarSnapshot) -> Inbound:
+    settings = Settings(snapshot.config)
+    return Inbound(
         name=PUBLIC_LISTENER,
-        service=service,
-        protocol=protocol,
+        service=snapshot.leaf.service,
+        protocol=snapshot.protocol,
         access=snapshot.access,
         cluster=LOCAL_APP,
         server_names=(),
-        request_timeout_s=timeout_s,
+        request_timeout_s=settings.seconds("local_request_timeout_ms"),
         connect_attempts=SERVICE_ATTEMPTS_MAX if snapshot.device else 1,
         # A hand-written cluster lacks the filter that gives a device its `Host`.
         rewrites_host=bool(snapshot.device and settings.text("envoy_local_cluster_json")),
@@ -141,11 +158,12 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         device_host=snapshot.device.host if snapshot.device else "",
         is_declared=bool(snapshot.device and snapshot.device.declared_address),
     )
-    assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
-    assembly.add("the callers", tls.callers_secret, snapshot.trust)
-    application = (snapshot.application, snapshot.application_socket, snapshot.has_ipv6)
-    last_hop = (snapshot.device, snapshot.application_tls)
-    assembly.add(LOCAL_APP, _application, *application, protocol, config, *last_hop)
+
+
+def _add_public_listener(assembly: Assembly, snapshot: SidecarSnapshot) -> None:
+    config = snapshot.config
+    settings = Settings(config)
+    inbound = _inbound(snapshot)
     if snapshot.is_outbound_only:
         assembly.add(LIVENESS_LISTENER, gateway_listeners, (snapshot.public,), "sidecar", ())
     elif settings.text("envoy_public_listener_json"):
@@ -172,34 +190,32 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
             is_balanced,
             snapshot.interception,
         )
-    for bind, upstream in _usable_upstreams(snapshot, assembly):
-        key = (service, bind.name)
-        assembly.share_group(bind.listener, key, add_clusters, service, upstream)
-        if upstream.is_udp:
-            port = upstream.device_port
-            assembly.add(bind.listener, udp.upstream_listener, bind, upstream.chain, port)
-            continue
-        hatches = upstream.config if upstream.config and upstream.is_plain else None
-        is_balanced = _is_balanced(assembly, upstream.config, "balance_outbound_connections")
-        # Each thread has its own pool. Exact balancing gives all infrequent calls to the first thread.
-        is_balanced |= upstream.is_distant
-        with calling(assembly, {ALL_CHAINS: upstream.callees}, snapshot.trust.cutoffs):
-            assembly.add(
-                bind.listener,
-                _upstream_listener,
-                bind,
-                upstream.chain,
-                upstream.leases,
-                hatches,
-                is_balanced,
-            )
-    if snapshot.outbound:
-        add_outbound(assembly, service, snapshot.outbound, snapshot.trust.cutoffs)
-    for path in snapshot.exposed:
-        hosts = (snapshot.public, snapshot.application.host, snapshot.agent_address)
-        part = f"exposed port {path.listener_port}"
-        assembly.add(part, _exposed, path, *hosts, snapshot.has_ipv6, _connect_timeout_s(settings))
-    return assembly.finish()
+
+
+def _add_upstream(
+    assembly: Assembly, snapshot: SidecarSnapshot, bind: Bind, upstream: ResolvedUpstream
+) -> None:
+    service = snapshot.leaf.service
+    key = (service, bind.name)
+    assembly.share_group(bind.listener, key, add_clusters, service, upstream)
+    if upstream.is_udp:
+        port = upstream.device_port
+        assembly.add(bind.listener, udp.upstream_listener, bind, upstream.chain, port)
+        return
+    hatches = upstream.config if upstream.config and upstream.is_plain else None
+    is_balanced = _is_balanced(assembly, upstream.config, "balance_outbound_connections")
+    # Each thread has its own pool. Exact balancing gives all infrequent calls to the first thread.
+    is_balanced |= upstream.is_distant
+    with calling(assembly, {ALL_CHAINS: upstream.callees}, snapshot.trust.cutoffs):
+        assembly.add(
+            bind.listener,
+            _upstream_listener,
+            bind,
+            upstream.chain,
+            upstream.leases,
+            hatches,
+            is_balanced,
+        )
 
 
 def _add_callers(assembly: Assembly, inbound: Inbound, snapshot: SidecarSnapshot) -> list[bytes]:
