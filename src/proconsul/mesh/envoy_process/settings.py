@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.mesh.envoy.api_v2 import translated, translated_cluster
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy_process.bootstrap import Bootstrap, resolved, socket_address
@@ -121,7 +122,13 @@ def _sink_address(url: str, name: str) -> Any:
 
 
 def _extracted_tags(bootstrap: Bootstrap) -> Iterator[dict[str, str]]:
-    """Envoy removes the first group of an expression from the name, and takes the second as value."""
+    """Envoy removes the first group of an expression from the name, and takes the second as value.
+
+    All of these are for upstreams, which the shared Envoy lacks. Trying them on the statistics of a device's
+    cluster would be most of the time that Envoy needs to add that device.
+    """
+    if bootstrap.proxy_id == SHARED_ID:
+        return
     # A literal ends the search early for a mesh gateway's many clusters of other datacenters. Only the
     # clusters of other proxies can have the namespace that a config entry names.
     namespace = "default" if bootstrap.is_recent_mesh_gateway else "[^.]+"

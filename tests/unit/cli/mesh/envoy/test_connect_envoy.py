@@ -232,6 +232,16 @@ def test_the_tags_of_consul_1_8_can_be_omitted(capsys: pytest.CaptureFixture[str
     assert "consul.service" not in names
 
 
+def test_the_shared_envoy_tries_no_expression_on_the_statistics_of_its_devices(
+    agent: Agent, capsys: pytest.CaptureFixture[str]
+) -> None:
+    agent.early = [(200, '{"Kind": "proxy-defaults", "Config": {"envoy_stats_tags": ["a=b"]}}')]
+    flags = (f"-http-addr={agent.address}", "-sidecar-for=_external", "-grpc-addr=:1")
+    tags = bootstrap_of(capsys, *flags)["stats_config"]["stats_tags"]
+    assert {"tag_name": "a", "fixed_value": "b"} in tags
+    assert not [tag for tag in tags if "regex" in tag]
+
+
 def test_direct_calls_have_the_tags_of_their_service(capsys: pytest.CaptureFixture[str]) -> None:
     """Consul #17888."""
     bootstrap = bootstrap_of(capsys, "-proxy-id=p", "-no-central-config", "-grpc-addr=:1")
