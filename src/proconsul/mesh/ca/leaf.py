@@ -29,6 +29,8 @@ from proconsul.rpc import methods
 from proconsul.rpc.blocking import AHEAD_S
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.backoff import Backoff
+from proconsul.runtime.clients import client
+from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.wakeup import Signal
 from proconsul.runtime.wall_clock import WallClock, until_clock_jumps
@@ -52,6 +54,11 @@ RETRY_S_MIN = 1.0
 RETRY_S_MAX = 60.0
 ENTRIES_MAX = 8192
 """The most cached leaves. Then the least recently used one goes, unless it is being watched or signed."""
+SIGNING_MAX = 8
+"""How many leaves one client requests from a datacenter concurrently. All proxies of an agent are one client.
+
+A server refuses what it cannot sign within half a second, by default all but 25 requests. Each refusal wastes
+a key and its verification, so the requests for hundreds of new proxies wait here instead."""
 WAIT_S_DEFAULT = 300.0
 WAIT_S_MAX = 600.0
 IDLE_S = 600.0
@@ -131,6 +138,7 @@ class LeafManager:
         self._following_anchors: asyncio.Task[None] | None = None
         self._excluded: frozenset[str] = frozenset()
         self._entries: dict[LeafRequest, _Entry] = {}
+        self._signing = FairSemaphore(ENTRIES_MAX, of_client=SIGNING_MAX)
         self._trust: tuple[tuple[str, ...], frozenset[str]] = ((), frozenset())
 
     async def get(
@@ -294,7 +302,8 @@ class LeafManager:
     async def _try_fetch(self, entry: _Entry) -> Exception | None:
         """Returns the error instead of raising it, since those who wait have to see it."""
         try:
-            await self._fetch(entry)
+            async with self._signing.slot((client.get(), entry.request.datacenter)):
+                await self._fetch(entry)
         except (ProconsulError, TimeoutError) as error:
             return error
         return None

@@ -27,6 +27,7 @@ from proconsul.reads.agent_cache.cache import Cache
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 from proconsul.runtime import wall_clock
+from proconsul.runtime.clients import client
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.limits import CacheOptions
 from proconsul.telemetry.metrics import Metrics
@@ -50,6 +51,8 @@ class Agent:
         self.primary = primary
         self.signed = 0
         self.failure: Exception | None = None
+        self.is_signing = asyncio.Event()
+        self.is_signing.set()
         self._endpoint = ConnectCa(primary, primary.ca, primary.signer, None)  # type: ignore[arg-type]
         rng = random.Random(1)
         cache = Cache(self, scope, rng, Metrics(time.time), CacheOptions(), everything)
@@ -75,6 +78,7 @@ class Agent:
         if method == methods.CONNECT_CA_SIGN:
             self.signed += 1
             await asyncio.sleep(0)
+            await self.is_signing.wait()
             if self.failure is not None:
                 raise self.failure
             return await self._endpoint.sign(request, Call(AllowAll(), None))
@@ -135,6 +139,22 @@ async def test_many_new_leaves_keep_only_one_thread_busy_with_their_requests(
         monkeypatch.setattr(work, slowly)
         await asyncio.gather(*(agent.leaves.get(LeafRequest("dc1", name)) for name in "abcd"))
     assert max(counts) == 1
+
+
+async def test_many_new_leaves_wait_in_the_agent_and_hold_up_no_other_client() -> None:
+    names = [f"plc{number}" for number in range(module.SIGNING_MAX + 4)]
+    async with _running_agent() as agent:
+        agent.is_signing.clear()
+        many = asyncio.gather(*(agent.leaves.get(LeafRequest("dc1", name)) for name in names))
+        await until(lambda: agent.signed >= module.SIGNING_MAX)
+        client.set("another")
+        other = asyncio.create_task(agent.leaves.get(WEB))
+        await until(lambda: agent.signed > module.SIGNING_MAX)
+        assert agent.signed == module.SIGNING_MAX + 1
+        agent.is_signing.set()
+        assert [leaf.cert.service for leaf in await many] == names
+        assert (await other).cert.service == "web"
+        assert agent.signed == len(names) + 1
 
 
 async def test_a_full_agent_forgets_the_oldest_leaf_that_nobody_watches(
