@@ -5,7 +5,7 @@
 One `config apply` at the hub declares the devices, and the time runs until the hub sees all as served and
 has called the last one. With `--added`, a shell loop runs `services add -external` on the machine instead.
 One program on another host plays all devices. Memory is anonymous memory, without mapped files. The CPU time
-is that of the agent and of the shared Envoy.
+is that of the machine's agent, gateway and shared Envoy.
 """
 
 import argparse
@@ -30,8 +30,8 @@ def _memory_mib(machine: Machine, unit: str) -> float:
 
 
 def _cpu_s(machine: Machine) -> float:
-    """Returns the time of the agent and of the shared Envoy, whose unit may not run yet."""
-    pids = machine.types(f"systemctl show -P MainPID proconsul {SHARED_UNIT}").split()
+    """Returns the time of the agent, the gateway and the shared Envoy, whose unit may not run yet."""
+    pids = machine.types(f"systemctl show -P MainPID proconsul{{,-gateway}} {SHARED_UNIT}").split()
     rows = (machine.types(f"cat /proc/{pid}/stat").split() for pid in pids if pid != "0")
     return sum(int(row[13]) + int(row[14]) for row in rows) / 100
 
