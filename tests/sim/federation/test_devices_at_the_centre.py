@@ -1,8 +1,11 @@
 """The servers decide from an entry and a naming which devices a machine serves (docs/design/branches.md)."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.enrolment.devices import assignment as assignments
 from tests.sim.federation.layouts import (
     hub_and_branch,
     one_server,
@@ -284,3 +287,24 @@ def test_a_full_member_keeps_its_devices_separate_and_through_a_promotion(
     federation.promote("dc2", force=True)
     assert assigned(t1) == ["plc"]
     assert gets_leaf(t1, "plc")
+
+
+@pytest.mark.ci
+@starts_from(server_and_client)
+def test_a_new_leaf_does_not_make_the_servers_evaluate_all_devices(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    s1 = federation["s1"]
+    c1 = federation["c1"]
+    s1.run(f"machines grant -devices {NETWORK} c1")
+    evaluate = Mock(wraps=assignments._assignment)
+    monkeypatch.setattr(assignments, "_assignment", evaluate)
+    declare(s1, "dc1", device("plc"), device("hmi", 21))
+    federation.until(lambda: c1.agent.local.service("hmi"))
+    federation.sleep(ARRIVED_S)
+    assert evaluate.called
+    evaluate.reset_mock()
+    assert gets_leaf(c1, "plc-sidecar-proxy")
+    assert gets_leaf(c1, "hmi-sidecar-proxy")
+    federation.sleep(ARRIVED_S)
+    assert not evaluate.called

@@ -13,11 +13,18 @@ from proconsul.state.watch import QueryResult
 
 async def follow(context: ServerContext, request: AssignmentQuery, _call: Call) -> DeviceAssignment:
     """Returns at a change for this machine. Raises `PermissionDeniedError` for any other token."""
+    version: object = None
+    assignment = DeviceAssignment()
 
     def query() -> QueryResult[DeviceAssignment]:
-        entry_index, _, entry_watch = context.store.config_entries.get(DEVICES, context.datacenter)
+        nonlocal version, assignment
+        entries = context.store.config_entries
+        entry_index, entry, entry_watch = entries.get(DEVICES, context.datacenter)
         record_index, _, record_watch = context.store.metadata.version()
-        assignment = _assignment(context, request.token)
+        # Other records wake this query too, such as one for the first leaf of each device.
+        if version != (present := (entry, context.membership.refresh())):
+            assignment = _assignment(context, request.token)
+            version = present
         index = max(entry_index, record_index)
         return QueryResult(index, assignment, entry_watch.merged(record_watch))
 
