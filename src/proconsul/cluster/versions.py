@@ -18,7 +18,7 @@ See docs/design/compatibility.md.
 from collections.abc import Mapping
 
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.compat.releases import CONSUL_1_16, CONSUL_2_1, Support, support_of
+from proconsul.compat.releases import CONSUL_1_16, Support, support_of
 
 
 def version_in(tags: Mapping[str, str]) -> str:
@@ -32,7 +32,8 @@ def build_beside(server: ServerMeta) -> str | None:
 
     Consul's leader turns on virtual IPs only when all servers announce at least 1.11.2.
     """
-    return "1.16.4:" if server.release in (CONSUL_1_16, CONSUL_2_1) and may_vote(server) else None
+    is_later = not server.is_proconsul and server.has(CONSUL_1_16.capabilities)
+    return "1.16.4:" if is_later and may_vote(server) else None
 
 
 def may_vote(server: ServerMeta) -> bool:

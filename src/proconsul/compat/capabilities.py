@@ -45,7 +45,7 @@ class Capability(Flag):
     SCHEMA_1_16 = 1 << 6
     """Stores the kinds and fields that Consul gained after 1.8, up to 1.16."""
 
-    # Every agent of ours counts as having these. Consul is trusted only with `PEERING`.
+    # Every agent of ours counts as having these. `compat.releases` says which of them Consul has.
     SCHEMA_1_22 = 1 << 7
     """Stores the kinds and fields from after Consul 1.16 that the first release of proconsul had."""
     TEMPLATED_POLICIES = 1 << 8
@@ -98,6 +98,9 @@ class Capability(Flag):
     """Binds the routes of API gateways, protects their private keys, and stores our policies."""
     ENVOY_EXTENSIONS = 1 << 36
     """Passes Envoy extensions on to the proxies (docs/design/envoy.md)."""
+    BEYOND_CONSUL_2_0 = 1 << 90
+    """Stores the whole of each capability that it has. Consul 2.0.4 lacks parts of some, so those parts name
+    this one in addition to their own (docs/design/compatibility.md)."""
 
     # An agent has the following ones only if it announces them.
     WHOLE_INTENTIONS = 1 << 37

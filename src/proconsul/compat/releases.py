@@ -1,7 +1,7 @@
 """The capabilities of releases that do not announce any, and which releases may vote.
 
-No other module compares the versions of peers. Releases of Consul that we have not tested are trusted only
-with the fields of the tested one before them.
+No other module compares the versions of peers. A Consul is credited only with what a run has shown it to
+store. Those from 1.17 on that we have not tested count as 1.16.
 
 See docs/design/compatibility.md.
 """
@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from proconsul.compat.capabilities import Capability
 
-_TESTED = ((1, 8, 7), (1, 16, 4))
+_TESTED = ((1, 8, 7), (1, 16, 4), (2, 0, 4))
 _LAST_KNOWN = (1, 22)
 """The types of log entries are known up to this version."""
 _UPGRADES_OF_KNOWN = ((2, 0), (2, 1))
@@ -51,22 +51,35 @@ CONSUL_1_16 = Release(
     | Capability.SCHEMA_1_16
     | Capability.PEERING,
 )
+CONSUL_2_0_4 = Release(
+    "Consul 2.0.4",
+    CONSUL_1_16.capabilities
+    | Capability.SCHEMA_1_22
+    | Capability.TEMPLATED_POLICIES
+    | Capability.HOST_REWRITE_OPT_OUT
+    | Capability.MESH_SCHEMA_2_1
+    | Capability.SESSION_CHECKS
+    | Capability.TOKEN_NAMES,
+)
+"""It lacks the fields that also name `BEYOND_CONSUL_2_0`. tests/golden/fields has the evidence."""
 CONSUL_2_1 = Release("Consul 2.1", CONSUL_1_16.capabilities | Capability.FEATURE_GATES)
+_IMPLIED = Capability.BEYOND_CONSUL_2_0
+"""All releases of ours have this, although the older ones do not announce it."""
 BASELINE_VERSION = "0.5.0"
 """The oldest release that we talk to."""
-BASELINE = Release("an older proconsul", Capability(0xFD9F8E8FC7BFFFFFF))
+BASELINE = Release("an older proconsul", Capability(0xFD9F8E8FC7BFFFFFF) | _IMPLIED)
 """That release. A server of ours that lacks one of its capabilities is outdated."""
-OUTDATED = Release(f"proconsul before {BASELINE_VERSION}", Capability(0x1C7BFFFFFF))
+OUTDATED = Release(f"proconsul before {BASELINE_VERSION}", Capability(0x1C7BFFFFFF) | _IMPLIED)
 """The least that an agent of ours can read. We never credit an agent with more than it announces, so a
 missing or malformed tag means this, and not `BASELINE`."""
 THIS_BUILD = Release("proconsul", ~Capability.NONE)
 
 UNGUARDED = Capability(0x7FFFF)
 """The capabilities that are older than guards. It is a part of the stored format, so never change it."""
-GUARDED = ~(UNGUARDED | Capability.PEERING | Capability.FEATURE_GATES)
+GUARDED = ~(UNGUARDED | Capability.PEERING | Capability.FEATURE_GATES | _IMPLIED)
 """Data that need one of these capabilities say so (`domain.log.guard`), exactly as with `BASELINE`.
 Peerings have no guard, because all builds store them, and Consul could not read a guarded entry.
-Feature gates need none, because older builds refuse their record."""
+Feature gates need none, because older builds refuse their record. Beside Consul, nothing has one."""
 
 
 class Support(StrEnum):
@@ -89,9 +102,11 @@ def support_of(version: str) -> Support:
     numbers = _numbers(version)
     if "+ent" in version or not numbers:
         return Support.REFUSED
+    if numbers in _TESTED:
+        return Support.TESTED
     if has_unknown_formats(version):
         return Support.UNTESTED if numbers[:2] in _UPGRADES_OF_KNOWN else Support.REFUSED
-    return Support.TESTED if numbers in _TESTED else Support.EXPECTED
+    return Support.EXPECTED
 
 
 def has_unknown_formats(version: str) -> bool:
@@ -100,8 +115,11 @@ def has_unknown_formats(version: str) -> bool:
 
 
 def consul_release(*versions: str) -> Release:
-    """Returns the release of a version of Consul, or of the oldest among several."""
-    numbers = min(map(_numbers, versions))
+    """Returns the release of a version of Consul, or the one that several versions all count as."""
+    found = set(map(_numbers, versions))
+    if found == {(2, 0, 4)}:
+        return CONSUL_2_0_4
+    numbers = min(found)
     if numbers >= (2, 1):
         return CONSUL_2_1
     if numbers >= (1, 16):

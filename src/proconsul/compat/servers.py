@@ -55,6 +55,10 @@ class ServerSet(NamedTuple):
         """Returns True if all servers have these capabilities."""
         return self.lacking(needed) is None
 
+    def read_guards(self) -> bool:
+        """Returns True if all servers are ours. A guarded entry would stop Consul."""
+        return self.has(Capability.OWN_KINDS)
+
     def need_current_rules(self) -> bool:
         """Returns True if all servers have the rule set of Consul 1.16, and one has no other."""
         return self.has(Capability.VIRTUAL_IPS) and not self.has(Capability.LEGACY_RULES)

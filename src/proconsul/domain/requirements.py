@@ -97,7 +97,7 @@ def guarded_needs(found: Iterable[Requirement]) -> Capability:
 def restriction_needs(value: Any) -> Capability:
     """Returns the capabilities that a row's kind and its fields in use need, except for droppable fields."""
     of_kind: Capability = getattr(value, "NEEDS", Capability.NONE)
-    return guarded_needs(_search(value, _is_restriction)) | of_kind
+    return reduce(or_, (needs for _, needs in _search(value, _is_restriction)), of_kind)
 
 
 def has_unreadable_restriction(value: Any, known: Capability) -> bool:

@@ -311,7 +311,7 @@ class ServerContext:
             check_command(type_, data[1:], peer)
         except WireError as error:
             raise StateError(f"invalid request, nothing was written: {error}") from error
-        if needs:
+        if needs and self.raft_servers().read_guards():
             data = encode_guard(needs, data)
         marks_rows = self.config.acl.enabled or type_ not in AWAITED_ONLY_WITH_ACLS
         rows = rows_of(type_, request, self.store) if marks_rows else None

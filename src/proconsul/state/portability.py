@@ -24,7 +24,7 @@ from proconsul.compat.releases import (
     CONSUL_1_8,
     CONSUL_1_9,
     CONSUL_1_16,
-    OUTDATED,
+    CONSUL_2_0_4,
     Release,
     has_unknown_formats,
     proconsul_release,
@@ -289,12 +289,13 @@ def _other_rows(t: Tables) -> Iterator[tuple[str, Any, None]]:
 
 def oldest_reader(t: Tables) -> Release:
     """Returns the oldest release that a server with this state can run. It reads only small tables."""
-    if t.needed and GUARDED_COMMANDS in t.index:
-        return proconsul_release(t.needed)
+    used = t.needed if GUARDED_COMMANDS in t.index else Capability.NONE
     keys = METADATA.rows(t)
     if any(not key.startswith(KEY_PREFIX) for key in keys):
-        candidates = [CONSUL_1_16] if t.rules.allocates_virtual_ips else [CONSUL_1_9, CONSUL_1_16]
+        candidates = [] if t.rules.allocates_virtual_ips else [CONSUL_1_9]
+        candidates += CONSUL_1_16, CONSUL_2_0_4
     else:  # No later Consul was ever here, or there would be keys of its own.
         candidates = [] if keys else [CONSUL_1_8]
-    needs = {ENTRY_TYPES[kind].NEEDS for kind, _ in t.config_entries}
-    return next((release for release in candidates if all(map(release.has, needs))), OUTDATED)
+    needs = {used, *(ENTRY_TYPES[kind].NEEDS for kind, _ in t.config_entries)}
+    readers = (release for release in candidates if all(map(release.has, needs)))
+    return next(readers, proconsul_release(used))

@@ -22,7 +22,9 @@ from proconsul.state import restore
 from tests.support.release_sites.names import records
 
 DIRECTORY = Path(__file__).with_name("schema")
-_ANNOUNCED = ~UNGUARDED
+_BEYOND = Capability.BEYOND_CONSUL_2_0
+"""It says what Consul lacks, and nothing about our releases. tests/golden/fields checks its fields."""
+_ANNOUNCED = ~(UNGUARDED | _BEYOND)
 
 
 def _roots() -> Iterator[tuple[str, Any, Capability]]:
@@ -68,7 +70,7 @@ def _shape(type_: Any) -> str:
 
 def current() -> dict[str, set[str]]:
     """Returns the lines of each file. Capabilities that are older than guards share `UNANNOUNCED`."""
-    lines = [(f"capability {member.value:#x}", member) for member in Capability]
+    lines = [(f"capability {member.value:#x}", member) for member in ~_BEYOND]
     lines += [(name, needs) for name, _, needs in _roots()]
     lines += [
         (f"{struct.__name__}.{field.encode_name} {_shape(field.type)}", needs)
@@ -77,7 +79,7 @@ def current() -> dict[str, set[str]]:
     files: dict[str, set[str]] = {}
     for line, needs in lines:
         name = ["UNANNOUNCED", *(needs & _ANNOUNCED).names][-1]
-        files.setdefault(name, set()).add(" ".join([line, *needs.names]))
+        files.setdefault(name, set()).add(" ".join([line, *(needs & ~_BEYOND).names]))
     return files
 
 

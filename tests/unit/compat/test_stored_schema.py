@@ -3,7 +3,7 @@
 import pytest
 
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_9, CONSUL_1_16, GUARDED, THIS_BUILD
+from proconsul.compat.releases import BASELINE, CONSUL_2_0_4, GUARDED, THIS_BUILD
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, ConfigEntry
 from tests.unit.compat.stored_schema import current, frozen, stored_fields
 
@@ -36,10 +36,8 @@ def test_a_new_field_is_empty_by_default_because_older_servers_may_drop_empty_va
     assert not [field.name for field in guarded if field.default]
 
 
-def test_consul_has_no_guarded_capability_because_a_guard_would_stop_it() -> None:
-    assert not any(
-        release.capabilities & GUARDED for release in (CONSUL_1_8, CONSUL_1_9, CONSUL_1_16)
-    )
+def test_the_oldest_release_reads_all_that_is_logged_without_a_guard_beside_consul() -> None:
+    assert BASELINE.has(CONSUL_2_0_4.capabilities)
 
 
 def test_no_two_capabilities_share_a_bit() -> None:

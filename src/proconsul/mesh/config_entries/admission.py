@@ -204,4 +204,5 @@ def require_listener_support(context: ServerContext, entry: c.ConfigEntry) -> No
         require_kind(context, c.FILE_SYSTEM_CERTIFICATE)
     if entry.has_later_protocol:
         consequence = "knows no listeners with the Protocol http2 or grpc"
-        refuse(context.replicas.refusal_anywhere(Capability.MESH_SCHEMA_2_1, consequence))
+        needed = Capability.MESH_SCHEMA_2_1 | Capability.BEYOND_CONSUL_2_0
+        refuse(context.replicas.refusal_anywhere(needed, consequence))

@@ -80,7 +80,7 @@ class ReplicaTracker:
         return ServerRelease(f"the server {peer.id} at {peer.address}", release, is_assumed=True)
 
     def check_command(self, type_: MessageType, request: object) -> Capability | None:
-        """Returns the capabilities for a command's guard, if it needs one.
+        """Returns the guarded capabilities that a command needs, if any.
 
         Raises `StateError`, which names the server, if one cannot store the command.
         """

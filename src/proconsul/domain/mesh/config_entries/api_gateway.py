@@ -146,6 +146,11 @@ class APIGatewayPolicy(GoStruct, frozen=True, gc=False):
     jwt: Annotated[IntentionJWTRequirement | None, Tag.OMIT_EMPTY] = field(default=None, name="JWT")
 
 
+type _LaterPolicy = Annotated[
+    Later[APIGatewayPolicy], Capability.SCHEMA_1_22, Capability.BEYOND_CONSUL_2_0
+]
+
+
 class APIGatewayListener(GoStruct, frozen=True, gc=False):
     """A port of the gateway. `protocol` is "http", "http2", "grpc" or "tcp"."""
 
@@ -154,8 +159,8 @@ class APIGatewayListener(GoStruct, frozen=True, gc=False):
     port: Int64 = 0
     protocol: str = ""
     tls: APIGatewayTLSConfiguration = APIGatewayTLSConfiguration()
-    override: Annotated[Later[APIGatewayPolicy], Capability.SCHEMA_1_22] = UNSET
-    default: Annotated[Later[APIGatewayPolicy], Capability.SCHEMA_1_22] = UNSET
+    override: _LaterPolicy = UNSET
+    default: _LaterPolicy = UNSET
     max_request_headers_kb: Annotated[Later[Uint32], Capability.SCHEMA_1_22] = field(
         default=UNSET, name="MaxRequestHeadersKB"
     )

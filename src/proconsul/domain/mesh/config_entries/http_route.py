@@ -49,7 +49,7 @@ class HTTPValueMatch(GoStruct, frozen=True, gc=False):
     match: str = ""
     name: str = ""
     value: str = ""
-    invert: Annotated[Later[bool], Capability.MESH_SCHEMA_2_1] = UNSET
+    invert: Annotated[Later[bool], Capability.MESH_SCHEMA_2_1, Capability.BEYOND_CONSUL_2_0] = UNSET
     """Only for headers. Unless `match` is "present", a missing header then counts as empty."""
 
 
@@ -104,9 +104,9 @@ class HTTPFilters(GoStruct, frozen=True, gc=False):
     url_rewrite: URLRewrite | None = field(default=None, name="URLRewrite")
     retry_filter: Annotated[Later[RetryFilter], Capability.SCHEMA_1_22] = UNSET
     timeout_filter: Annotated[Later[TimeoutFilter], Capability.SCHEMA_1_22] = UNSET
-    jwt: Annotated[Later[IntentionJWTRequirement], Capability.SCHEMA_1_22] = field(
-        default=UNSET, name="JWT"
-    )
+    jwt: Annotated[
+        Later[IntentionJWTRequirement], Capability.SCHEMA_1_22, Capability.BEYOND_CONSUL_2_0
+    ] = field(default=UNSET, name="JWT")
     ext_authz: Annotated[Later[ExtAuthzSwitch], Capability.MESH_SCHEMA_2_1] = UNSET
 
 

@@ -37,7 +37,9 @@ class OpaqueEntry(ConfigEntry, frozen=True, gc=False):
     def NEEDS(self) -> Capability:  # type: ignore[override]  # it depends on the kind
         if self.kind in ENTRY_TYPES:
             return Capability.SCHEMA_1_16 | ENTRY_TYPES[self.kind].NEEDS
-        return Capability.SCHEMA_1_16 if self.kind in OPAQUE_KINDS else Capability.SCHEMA_1_22
+        if self.kind in OPAQUE_KINDS:
+            return Capability.SCHEMA_1_16
+        return Capability.SCHEMA_1_22 | Capability.BEYOND_CONSUL_2_0
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:

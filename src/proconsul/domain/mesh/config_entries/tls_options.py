@@ -39,9 +39,9 @@ class TlsOptions(GoStruct, frozen=True, gc=False):
     tls_min_version: str = ""
     tls_max_version: str = ""
     cipher_suites: list[str] | None = None
-    ecdh_curves: Annotated[Later[list[str]], Capability.MESH_SCHEMA_2_1, Tag.DROPPABLE] = field(
-        default=UNSET, name="ECDHCurves"
-    )
+    ecdh_curves: Annotated[
+        Later[list[str]], Capability.MESH_SCHEMA_2_1, Capability.BEYOND_CONSUL_2_0, Tag.DROPPABLE
+    ] = field(default=UNSET, name="ECDHCurves")
 
     def problems(self) -> Iterator[str]:
         for version in (self.tls_min_version, self.tls_max_version):
