@@ -169,6 +169,7 @@ class RpcAudit:
 
 _SNAPSHOT_CALLS: dict[int, str] = {
     SnapshotOp.SAVE: "Snapshot.Save",
+    SnapshotOp.SAVE_FOR_CONSUL: "Snapshot.Save",
     SnapshotOp.DRY_RUN: "Snapshot.DryRun",
 }
 

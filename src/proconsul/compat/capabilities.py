@@ -165,6 +165,8 @@ class Capability(Flag):
     """Stores `devices` entries, and which machines serve them (docs/design/branches.md)."""
     DEVICE_UDP = 1 << 87
     """Stores the `DeviceUDP` of upstreams, and carries their datagrams (docs/design/envoy.md)."""
+    DEFAULT_PORTS = 1 << 110
+    """Fills in the default port of a service that is stored with only its `Ports`."""
 
     @property
     def names(self) -> list[str]:

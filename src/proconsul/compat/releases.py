@@ -11,6 +11,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from proconsul.compat.capabilities import Capability
+from proconsul.util.errors import ProconsulError
 
 _TESTED = ((1, 8, 7), (1, 16, 4), (2, 0, 4))
 _LAST_KNOWN = (1, 22)
@@ -125,6 +126,21 @@ def consul_release(*versions: str) -> Release:
     if numbers >= (1, 16):
         return CONSUL_1_16
     return CONSUL_1_9 if numbers >= (1, 9) else CONSUL_1_8
+
+
+def snapshot_reader(version: str) -> Release:
+    """Returns the release of Consul for which an operator saves a snapshot. Raises `ProconsulError`."""
+    if not re.fullmatch(r"v?(1\.16\.\d{1,9}|2\.0\.4)", version):
+        raise ProconsulError(
+            f"a snapshot cannot be saved for Consul {version[:40]!r}: name 2.0.4 or a version such as "
+            "1.16.4. Without a version, it is safe for every Consul from 1.16 on"
+        )
+    return consul_release(version)
+
+
+def is_consul_2(version: str) -> bool:
+    """Returns True for Consul 2.0 and later."""
+    return _numbers(version) >= (2, 0)
 
 
 def has_peering_service(version: str) -> bool:

@@ -77,6 +77,8 @@ class NodeConfig(Struct, frozen=True):
     raft: Config = field(default_factory=Config)
     may_elect: Callable[[str], bool] | None = None
     """Tells whether the candidate at an address may get our vote. It is called on Raft's own loop."""
+    adapt_snapshot: Callable[[str, BinaryIO], BinaryIO] | None = None
+    """Takes over an open snapshot, and returns what the server with an ID gets. A worker thread calls it."""
 
 
 class RaftNode:
@@ -142,7 +144,7 @@ class RaftNode:
             main_loop=main_loop,
         )
         self._requests = Requests(self._engine, self._metrics)
-        self._snapshotter = Snapshotter(self._engine, snapshots, self._rng)
+        self._snapshotter = Snapshotter(self._engine, snapshots, self._rng, config.adapt_snapshot)
         self._engine.send_snapshot = self._snapshotter.send
         self._deadlines = Deadlines()
         self._unverified: list[asyncio.Future[bool]] = []

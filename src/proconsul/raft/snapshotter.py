@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import BinaryIO
@@ -43,10 +44,17 @@ _CHUNK_BYTES = 1 << 20
 class Snapshotter:
     """The snapshots of one node."""
 
-    def __init__(self, engine: Engine, store: FileSnapshotStore, rng: Rng) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        store: FileSnapshotStore,
+        rng: Rng,
+        adapt: Callable[[str, BinaryIO], BinaryIO] | None = None,
+    ) -> None:
         self._engine = engine
         self._store = store
         self._rng = rng
+        self._adapt = adapt
         self._busy = asyncio.Lock()
         self._receiving: tuple[int, asyncio.Task[object]] | None = None
         """The leader's term, and the task that receives its snapshot."""
@@ -192,23 +200,27 @@ class Snapshotter:
             )  # a new one if the disk damaged it
             if snapshot is None:
                 raise SnapshotError("there is no snapshot to send")
-            if state.role is not Role.LEADER or state.term != term:
-                raise LeadershipLost  # a snapshot with a later term would belong to another leader
             meta = snapshot.meta
-            request = InstallSnapshotRequest(
-                term=state.term,
-                leader=state.candidate_name,
-                last_log_index=meta.index,
-                last_log_term=meta.term,
-                configuration=encode_configuration(meta.configuration),
-                configuration_index=meta.configuration_index,
-                size=snapshot.size,
-                peers=encode_peers(meta.configuration),
+            file, size = await _run_shielded(
+                lambda: self._open_for(send.server_id, snapshot), lambda opened: opened[0].close()
             )
-            log.info("sending snapshot up to index %d to %s", meta.index, send.server_id)
-            response = await engine.transport.send_snapshot(
-                send.server_id, send.address, request, self._read(snapshot)
-            )
+            with file:
+                if state.role is not Role.LEADER or state.term != term:
+                    raise LeadershipLost  # a snapshot with a later term would belong to another leader
+                request = InstallSnapshotRequest(
+                    term=state.term,
+                    leader=state.candidate_name,
+                    last_log_index=meta.index,
+                    last_log_term=meta.term,
+                    configuration=encode_configuration(meta.configuration),
+                    configuration_index=meta.configuration_index,
+                    size=size,
+                    peers=encode_peers(meta.configuration),
+                )
+                log.info("sending snapshot up to index %d to %s", meta.index, send.server_id)
+                response = await engine.transport.send_snapshot(
+                    send.server_id, send.address, request, _chunks_of(file)
+                )
         except (ProconsulError, OSError, TimeoutError) as error:
             reason = str(error) or "timeout"
             log.warning("failed to send snapshot to %s: %s", send.server_id, reason)
@@ -222,13 +234,11 @@ class Snapshotter:
             )
             engine.pump()
 
-    async def _read(self, snapshot: Snapshot) -> AsyncIterator[bytes]:
-        file = await asyncio.to_thread(self._store.open, snapshot)
-        try:
-            while chunk := await asyncio.to_thread(file.read, _CHUNK_BYTES):
-                yield chunk
-        finally:
-            file.close()
+    def _open_for(self, server_id: str, snapshot: Snapshot) -> tuple[BinaryIO, int]:
+        """Returns the bytes that a server gets, and their size. It blocks."""
+        stored = self._store.open(snapshot)
+        file = self._adapt(server_id, stored) if self._adapt else stored
+        return file, snapshot.size if file is stored else os.fstat(file.fileno()).st_size
 
     async def install(
         self, request: InstallSnapshotRequest, chunks: AsyncIterator[bytes]

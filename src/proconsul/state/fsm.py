@@ -9,6 +9,7 @@ rather than diverge. Only types with `IGNORE_UNKNOWN_TYPE_FLAG` may be skipped.
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+from proconsul.compat.releases import CONSUL_1_16, Release
 from proconsul.compat.rules import RULES_1_8
 from proconsul.domain.base import bytes_of, decode
 from proconsul.domain.catalog.types import DeregisterRequest
@@ -116,9 +117,13 @@ class Fsm:
             raise FsmError(f"command of type {number}: {error}") from error
         return self.apply(index, result, term=term) if command is _open_guard else result
 
-    def snapshot(self) -> Iterator[bytes]:
-        """The current state in chunks, encoded while iterated; later writes do not show."""
-        return snapshot.dump(self._written.tables, self._written.index_rows(), self._chunker)
+    def snapshot(self, reader: Release = CONSUL_1_16) -> Iterator[bytes]:
+        """The current state in chunks, encoded while iterated; later writes do not show.
+
+        We restore all of it. What `reader` would misread is hidden from Consul.
+        """
+        written = self._written
+        return snapshot.dump(written.tables, written.index_rows(), self._chunker, reader)
 
     def rebuild(self) -> Callable[[], None]:
         """Continues with an empty state. Readers see the old one until the returned function is called."""

@@ -26,7 +26,7 @@ from collections.abc import Iterator
 
 from msgspec import Raw
 
-from proconsul.compat.releases import CONSUL_1_16
+from proconsul.compat.releases import Release
 from proconsul.domain.base import NIL, GoStruct, bytes_of, encode, raw_bytes
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import encode_whole
@@ -124,16 +124,20 @@ def finish(tx: Transaction) -> None:
 
 
 def adapt_records(
-    tables: Tables, groups: list[Iterator[tuple[MessageType, bytes]]]
+    tables: Tables, groups: list[Iterator[tuple[MessageType, bytes]]], reader: Release
 ) -> list[Iterator[tuple[MessageType, bytes]]]:
-    """Returns the records of a snapshot. If Consul would misread the intentions, it gets substitutes."""
+    """Returns the records of a snapshot. If `reader` would misread the intentions, it gets substitutes."""
     if not _looks_migrated(tables) and not any(
-        source.datacenter or scope_of(source) or has_later_matchers(source.permissions or ())
+        source.datacenter
+        or scope_of(source)
+        or has_later_matchers(source.permissions or (), reader)
         for entry in tables.intention_entries()
         for source in entry.sources or ()
     ):
         return groups
-    structs = (encode_whole(for_consul(e), {b"IsSubstitute": True}) for e in _merged(tables))
+    structs = (
+        encode_whole(for_consul(e, reader), {b"IsSubstitute": True}) for e in _merged(tables)
+    )
     substitutes = (
         (MessageType.CONFIG_ENTRY, snapshot_record(c.SERVICE_INTENTIONS, s)) for s in structs
     )
@@ -151,10 +155,10 @@ def _hidden(record: tuple[MessageType, bytes]) -> tuple[MessageType, bytes]:
     return record
 
 
-def hide_own_kind(record: tuple[MessageType, bytes]) -> tuple[MessageType, bytes]:
-    """Wraps the record of an entry of our own kinds, at which Consul's leader would panic in a restore."""
+def hide_own_kind(reader: Release, record: tuple[MessageType, bytes]) -> tuple[MessageType, bytes]:
+    """Wraps the record of an entry whose kind `reader` lacks, since its leader would panic in a restore."""
     type_, body = record
-    if CONSUL_1_16.has(c.ENTRY_TYPES[kind := open_request(body)[1]].NEEDS):
+    if reader.has(c.ENTRY_TYPES[kind := open_request(body)[1]].NEEDS):
         return record
     return hide_from_consul("dropped-kind", kind, bytes((type_,)) + body)
 

@@ -7,20 +7,22 @@ rows are copied immediately.
 """
 
 from collections.abc import Iterable, Iterator
+from functools import partial, reduce
 from itertools import accumulate, chain
-from operator import itemgetter
+from operator import itemgetter, or_
 
 from msgspec import UNSET
 from msgspec.structs import astuple, replace
 
 from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import CONSUL_1_16, GUARDED, Release
 from proconsul.domain.base import GoStruct, encode
 from proconsul.domain.catalog.types import HealthCheck, Node, RegisterRequest
 from proconsul.domain.federation.states import FEDERATION_UPSERT, FederationStateRequest
 from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.guard import encode_guard
 from proconsul.domain.log.messages import MessageType
-from proconsul.domain.requirements import guarded_needs, guarded_requirements, may_be_guarded
+from proconsul.domain.requirements import guarded_requirements, may_be_guarded
 from proconsul.state import config_entries, kept, peerings, records, table
 from proconsul.state.catalog.indexes import for_snapshot
 from proconsul.state.chunking import ChunkAssembler
@@ -58,7 +60,7 @@ class _GuardCollector:
     def note[T](self, row: T) -> T:
         """Adds the needs of a row, and returns that row."""
         if may_be_guarded(type(row)) and (found := guarded_requirements(row)):
-            self._needs |= guarded_needs(found)
+            self._needs = reduce(or_, (needs for _, needs in found), self._needs)
         return row
 
     def encode(
@@ -67,17 +69,20 @@ class _GuardCollector:
         """Returns the records of these rows."""
         return ((type_, encode(self.note(row))) for row in rows)
 
-    def record(self) -> Iterator[tuple[MessageType, bytes]]:
-        """Yields the guard if any row needs one. It must follow all rows."""
-        if needs := self._needs:
+    def record(self, reader: Release) -> Iterator[tuple[MessageType, bytes]]:
+        """Yields the guard if any row needs more than Consul's `reader` has. It must follow all rows."""
+        if not reader.has(self._needs):
+            needs = self._needs & GUARDED
             yield hide_from_consul(
                 "dropped-capabilities", ",".join(needs.names), encode_guard(needs)
             )
 
 
-def dump(tables: Tables, indexes: dict[str, int], chunker: ChunkAssembler) -> Iterator[bytes]:
+def dump(
+    tables: Tables, indexes: dict[str, int], chunker: ChunkAssembler, reader: Release = CONSUL_1_16
+) -> Iterator[bytes]:
     """The snapshot in chunks of about 64 KiB; later writes do not show in it."""
-    groups = adapt_records(tables, _records(tables, indexes, chunker))
+    groups = adapt_records(tables, _records(tables, indexes, chunker, reader), reader)
     last = max(max(t.index.values(), default=0) for t in (tables, *tables.imported.values()))
     return _chunks(encode(SnapshotHeader(last)), groups)
 
@@ -95,7 +100,7 @@ def _chunks(header: bytes, groups: list[Iterator[tuple[MessageType, bytes]]]) ->
 
 
 def _records(
-    t: Tables, indexes: dict[str, int], chunker: ChunkAssembler
+    t: Tables, indexes: dict[str, int], chunker: ChunkAssembler, reader: Release
 ) -> list[Iterator[tuple[MessageType, bytes]]]:
     """One group after the other, in Consul's order. Copies happen here, encoding later."""
     states = [
@@ -129,7 +134,7 @@ def _records(
         ),
         guard.encode(MessageType.CONNECT_CA_CONFIG, list(t.ca_config.values())),
         # Consul would allocate virtual IPs for entries that follow the system metadata.
-        map(hide_own_kind, config_entries.dump(t, guard.note)),
+        map(partial(hide_own_kind, reader), config_entries.dump(t, guard.note)),
         table.dump(t, guard.note),
         guard.encode(MessageType.FEDERATION_STATE, states),
         peerings.dump(t),
@@ -137,7 +142,7 @@ def _records(
         guard.encode(MessageType.INDEX, index),
         derived.records(),
         iter([(MessageType.CHUNKING_STATE, chunks)]),
-        guard.record(),
+        guard.record(reader),
     ]
 
 

@@ -5,10 +5,12 @@ import random
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import BinaryIO
 
 from proconsul.app.build import raft_config
 from proconsul.app.server_parts.cycles import Cycles
 from proconsul.cluster.router import Router
+from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import may_vote
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.federation.primary.fence import WriteFence
@@ -25,6 +27,7 @@ from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scheduler import start_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.capabilities.replicas import ReplicaTracker
+from proconsul.server.capabilities.snapshot_forms import rewritten_for
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import ServerContext
 from proconsul.server.fsm import RaftFsm
@@ -69,6 +72,7 @@ class ConsensusParts:
             router=self.router,
             servers_for=lambda peers: cycles.gossip.get().servers_for(peers),
             is_branch=lambda: self.context.is_branch,
+            lan_members=lambda: cycles.gossip.get().verified_lan.members(),  # noqa: PLW0108 - built later
         )
         self.context = ServerContext(
             config=config,
@@ -94,6 +98,7 @@ class ConsensusParts:
                 host_port(config.addresses.rpc_advertise),
                 raft_config(config.raft),
                 peers.may_elect,
+                peers.adapt_snapshot,
             ),
             fsm=fsm,
             transport=RaftTransport(peers.open_stream),
@@ -144,12 +149,19 @@ class _RaftPeers:
         candidates = [server for server in servers if host_port(server.address) == address]
         return not candidates or any(map(may_vote, candidates))
 
+    def adapt_snapshot(self, server_id: str, state: BinaryIO) -> BinaryIO:
+        """Returns the form of a snapshot that this server must install. It blocks."""
+        known = self._known(server_id)
+        return rewritten_for(known.release, state) if known else state
+
+    def _known(self, server_id: str | None) -> ServerMeta | None:
+        return next((s for s in self._router.servers(self._datacenter) if s.id == server_id), None)
+
     async def open_stream(self, server_id: str | None, address: str, deadline: float) -> PushStream:
         # The router has the verified address. Raft learns it only from a leader, and perhaps nobody can be
         # elected without this very server.
-        datacenter = self._datacenter
-        known = next((s for s in self._router.servers(datacenter) if s.id == server_id), None)
-        to = Destination(datacenter, "", known.address if known else parse_host_port(address))
+        known = self._known(server_id)
+        to = Destination(self._datacenter, "", known.address if known else parse_host_port(address))
         if server_id is None:
             # Handshakes would delay those by which a live leader reconnects before its lease ends.
             return await self._direct.connect(to, deadline)

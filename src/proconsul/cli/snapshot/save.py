@@ -3,12 +3,14 @@
 import io
 import tempfile
 from pathlib import Path
+from typing import IO
 
 from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.cli.snapshot.keys import ENCRYPT_FLAG, read_recipients
 from proconsul.cli.snapshot.sources import file_argument
 from proconsul.client import Client, calls
 from proconsul.config.goflags import Parsed, string_flag
+from proconsul.domain.operator.types import FOR_CONSUL_HEADER
 from proconsul.runtime import portable
 from proconsul.runtime.age import AgeError
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
@@ -36,10 +38,19 @@ def _with_details(path: Path, wanted: set[str], client: Client) -> Path:
         )
 
 
+def _download(client: Client, for_consul: str, archive: IO[bytes]) -> int:
+    """Fills `archive`, and returns its index."""
+    response = client.send(calls.snapshot.save(for_consul=for_consul or None), into=archive)
+    if for_consul and FOR_CONSUL_HEADER.lower() not in response.headers:
+        raise CommandError("this agent has ignored -for-consul: upgrade and restart it")
+    return response.index
+
+
 @command(
     string_flag(
         "append-filename", "What to add to the name of the file: any of version,dc,node,status."
     ),
+    string_flag("for-consul", "The version of Consul that will restore it, such as 2.0.4."),
     ENCRYPT_FLAG,
     *API_FLAGS,
     usage="[options] FILE",
@@ -58,6 +69,12 @@ def save(parsed: Parsed) -> None:
     If there is no leader, any server can save it. The last writes may be missing:
 
     $ proconsul snapshot save -stale backup.snap
+
+    Consul restores only what its version 1.16 reads safely: it gets no later kinds, and
+    denials in place of intentions with later fields. To go back to 2.0.4 with those, name
+    it. All servers must run proconsul, and Consul 1.16 must never get this file:
+
+    $ proconsul snapshot save -for-consul 2.0.4 back.snap
     """
     path = file_argument(parsed)
     recipients = read_recipients(parsed)
@@ -76,7 +93,7 @@ def save(parsed: Parsed) -> None:
         with open(fd, "w+b") as file:
             archive = io.BytesIO() if recipients else file
             with error_prefix("Error saving snapshot"):
-                index = client.send(calls.snapshot.save(), into=archive).index
+                index = _download(client, parsed["for-consul"], archive)
             archive.seek(0)
             read_archive(archive, None)
             if recipients:

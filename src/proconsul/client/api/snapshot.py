@@ -9,7 +9,9 @@ lazy from proconsul.client import models
 
 class SnapshotOperations[ClientT](ApiGroup[ClientT]):
     @operation
-    def save(self, *, stale: bool = False, dc: str | None = None) -> ApiCall[bytes]:
+    def save(
+        self, *, stale: bool = False, for_consul: str | None = None, dc: str | None = None
+    ) -> ApiCall[bytes]:
         """Returns a snapshot of the servers' state, as a gzipped tar archive.
 
         It contains all secrets.
@@ -18,11 +20,13 @@ class SnapshotOperations[ClientT](ApiGroup[ClientT]):
 
         Args:
             stale: Lets any server answer, also without a leader
+            for_consul: The version of Consul that will restore it, such as `2.0.4`. By default,
+                Consul gets only what 1.16 reads safely
         """
         return ApiCall(
             "GET",
             "/v1/snapshot",
-            query={"stale": stale or None, "dc": dc or None},
+            query={"stale": stale or None, "for-consul": for_consul or None, "dc": dc or None},
             returns=as_bytes,
         )
 

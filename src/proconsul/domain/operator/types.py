@@ -150,13 +150,19 @@ class EventFireResponse(QueryMeta, frozen=True, gc=False):
 class SnapshotOp(IntEnum):
     """The requested operation.
 
-    The last two are ours. They are not fields, because Consul would ignore those, and restore everything.
+    The last three are ours. They are not fields, because Consul would ignore those, and restore everything.
     """
 
     SAVE = 0
     RESTORE = 1
     RESTORE_KEEPING_ACCESS = 100
     DRY_RUN = 101
+    SAVE_FOR_CONSUL = 102
+
+
+SAVE_OPS = (SnapshotOp.SAVE, SnapshotOp.SAVE_FOR_CONSUL)
+FOR_CONSUL_HEADER = "X-Proconsul-For-Consul"
+"""Confirms that the agent has obeyed `?for-consul=`, which an older one would ignore."""
 
 
 class SnapshotRequest(GoStruct, frozen=True, gc=False):
@@ -172,6 +178,8 @@ class SnapshotRequest(GoStruct, frozen=True, gc=False):
     """Ours: `RESTORE` may give back access."""
     foreign: bool | UnsetType = UNSET
     """Ours: the snapshot may be of another cluster or datacenter. Dropping it causes a refusal."""
+    for_consul: str | UnsetType = UNSET
+    """Ours: the version that `SAVE_FOR_CONSUL` saves for."""
 
 
 class SnapshotResponse(QueryMeta, frozen=True, gc=False):

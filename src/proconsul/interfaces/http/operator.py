@@ -8,12 +8,14 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from proconsul.compat.releases import snapshot_reader
 from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.golang.parse import parse_as
 from proconsul.domain.operator.autopilot import ServerHealth
 from proconsul.domain.operator.restore import KEEP, RESTORE, RestoreReport
 from proconsul.domain.operator.types import (
+    FOR_CONSUL_HEADER,
     AutopilotConfig,
     AutopilotSetConfigRequest,
     RaftConfigurationResponse,
@@ -40,6 +42,7 @@ from proconsul.net.stream import StreamError
 from proconsul.rpc import methods
 from proconsul.rpc.snapshot_stream import IDLE_S, nothing
 from proconsul.settings.raft import DEFAULT_AUTOPILOT
+from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import format_duration_ns
 from proconsul.wire.gotime import format_time
 
@@ -211,8 +214,17 @@ _HEAD = b"Content-Type: application/x-gzip\r\n"
 async def save_snapshot(api: HttpApi, req: ApiRequest) -> Response:
     """Returns a snapshot of the servers' state, as a gzipped tar archive."""
     request = _snapshot_request(api, req, SnapshotOp.SAVE)
+    head = _HEAD
+    if req.has("for-consul"):
+        version = req.first("for-consul")
+        try:
+            snapshot_reader(version)
+        except ProconsulError as error:
+            raise refused(str(error)) from None
+        request = replace(request, op=SnapshotOp.SAVE_FOR_CONSUL, for_consul=version)
+        head += f"{FOR_CONSUL_HEADER}: {version}\r\n".encode()
     response, archive = await api.agent.snapshot(request, nothing())
-    return Response(200, head=api.meta(response) + _HEAD, stream=archive)
+    return Response(200, head=api.meta(response) + head, stream=archive)
 
 
 async def restore_snapshot(api: HttpApi, req: ApiRequest) -> Response:

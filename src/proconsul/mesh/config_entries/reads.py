@@ -8,7 +8,7 @@ from msgspec import UNSET, UnsetType
 
 from proconsul.acl.filtering import AclFilter, require
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import THIS_BUILD, announced_by
+from proconsul.compat.releases import THIS_BUILD, Release, announced_by
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.branch_config.readable import readable_entries
@@ -73,12 +73,14 @@ class ConfigEntryReads:
                 until_changed=True,
             )
 
+        known = self._known_to(request, call)
+
         def build(entry: c.ConfigEntry | None) -> ce.ConfigEntryResponse:
             # The stored entry may spell the name differently.
             require(entry is None or entry.can_read(call.authorizer))
             if isinstance(entry, c.MeshConfigEntry):  # Proxies read it with this call.
                 entry = self._for_proxies(entry)
-            is_misread = entry is not None and _is_misread(entry, _known_to(request))
+            is_misread = entry is not None and _is_misread(entry, known)
             return ce.ConfigEntryResponse(entry=None if is_misread else entry)
 
         query = partial(
@@ -87,6 +89,14 @@ class ConfigEntryReads:
             request.kind,
         )
         return await read(self._context, request, query, build, until_changed=True)
+
+    def _known_to(self, request: m.ConfigEntryQuery, call: Call) -> Capability:
+        """Returns what the caller can read of gateways and routes. Consul does not say that."""
+        if not request.capabilities and request.kind in _EDGE_KINDS:
+            reader = self._context.replicas.callers.agent_at(call.source)
+            if reader.has(Capability.MESH_SCHEMA_2_1):
+                return reader.capabilities
+        return announced_by(request.capabilities or "")
 
     def _for_proxies(self, mesh: c.MeshConfigEntry) -> c.ConfigEntry:
         """Returns the entry `mesh` with the requests of `intention disconnect` that apply here."""
@@ -107,7 +117,7 @@ class ConfigEntryReads:
 
         # A caller may be Consul 1.8, so it gets a later kind only if it names it.
         hidden = c.LATER_KINDS - {kind}
-        known = _known_to(request)
+        known = self._known_to(request, call)
 
         def query(acl: AclFilter) -> Steps[QueryResult[ce.IndexedConfigEntries]]:
             stored = self._context.store.config_entries
@@ -131,7 +141,8 @@ class ConfigEntryReads:
             response = ce.IndexedConfigEntries(kind=kind, entries=tuple(shown))
             return acl.result(index, response, watch)
 
-        return await self._scanner.scan(f"List {kind}", request, call, query, until_changed=True)
+        name = f"List {kind} {known.value}"
+        return await self._scanner.scan(name, request, call, query, until_changed=True)
 
     async def list_all(
         self, request: o.DCSpecificRequest, call: Call
@@ -142,6 +153,7 @@ class ConfigEntryReads:
         """
         store = self._context.store
         kinds = set(request.kinds or c.ENTRY_TYPES.keys() - c.LATER_KINDS)
+        reader = self._context.replicas.callers.secondary(kinds)
 
         def query(acl: AclFilter) -> Steps[QueryResult[ce.IndexedGenericConfigEntries]]:
             def is_visible(entry: c.ConfigEntry) -> bool:
@@ -165,7 +177,7 @@ class ConfigEntryReads:
                 changed = store.intentions.stored()
                 index = max(index, changed.index)
                 watch = watch.merged(changed.watch)
-                for entry in map(for_consul, migrated_entries(store.tables)):
+                for entry in (for_consul(row, reader) for row in migrated_entries(store.tables)):
                     # Consul skips an entry with an old index, and deleting a row would not raise it.
                     entries.append(entry if is_migrated else replace(entry, modify_index=index))
                     yield
@@ -175,12 +187,12 @@ class ConfigEntryReads:
             )
             # Our secondaries ask for our own kinds, and for no local one.
             if kinds >= c.LOCAL_KINDS and c.SERVICE_FAILOVER not in kinds:
-                response = _for_consul_secondary(store, response, kinds, index)
+                response = _for_consul_secondary(store, response, kinds, index, reader)
             else:
                 response = replace(response, directories=records)
             return acl.result(index, response, watch)
 
-        return await self._scanner.scan("ListAll", request, call, query)
+        return await self._scanner.scan(f"ListAll {reader.label}", request, call, query)
 
     async def resolve_service(
         self, request: m.ServiceConfigRequest, call: Call
@@ -218,22 +230,23 @@ def _shown_certificates(
     return [certificate.shown_to(authorizer) for certificate in served]
 
 
-def _known_to(request: m.ConfigEntryQuery) -> Capability:
-    return announced_by(request.capabilities or "")
-
-
 def _is_misread(entry: c.ConfigEntry, known: Capability) -> bool:
     is_older = known != THIS_BUILD.capabilities
     return is_older and entry.KIND in _EDGE_KINDS and has_unreadable_restriction(entry, known)
 
 
 def _for_consul_secondary(
-    store: Store, response: ce.IndexedGenericConfigEntries, kinds: set[str], index: int
+    store: Store,
+    response: ce.IndexedGenericConfigEntries,
+    kinds: set[str],
+    index: int,
+    reader: Release,
 ) -> ce.IndexedGenericConfigEntries:
     entries = gateways_for_consul(
         response.whole(),
         store.tables.config_entries.values(),
         reads_files=c.FILE_SYSTEM_CERTIFICATE in kinds,
+        reader=reader,
     )
     renewed = (
         _with_hash(entry, index) if entry.KIND == c.API_GATEWAY else entry for entry in entries

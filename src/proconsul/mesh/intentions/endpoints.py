@@ -9,6 +9,7 @@ from copy import replace
 from msgspec import UNSET
 
 from proconsul.acl.filtering import AclFilter, require
+from proconsul.compat.releases import THIS_BUILD, Release
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.bounds import long_name
@@ -265,6 +266,8 @@ class Intentions:
         knows_people = request.with_people or request.with_destinations
         needs_denials = match.type == ixn.MATCH_DESTINATION and not knows_people
         default_allows = self._context.config.acl.allows_calls_by_default
+        is_consul = request.exact is None
+        reader = self._context.replicas.callers.agent_at(call.source) if is_consul else THIS_BUILD
 
         def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentionMatches]]:
             store = self._context.store
@@ -293,8 +296,8 @@ class Intentions:
                     )
                 if not request.with_datacenters:
                     matching = without_datacenters(matching, self._other_branches())
-                if request.exact is None:
-                    matching = list(map(_for_consul, matching))
+                if is_consul:
+                    matching = [_for_consul(row, reader) for row in matching]
                 elif not request.with_peers:
                     matching = [row for row in matching if not row.source_peer]
                 matches.append(matching or None)
@@ -324,7 +327,9 @@ class Intentions:
             watch = watch.merged(*watches, of_providers, store.metadata.watch(ROLES))
             return acl.result(index, response, watch)
 
-        return await self._scanner.scan("Match", request, call, query, until_changed=True)
+        return await self._scanner.scan(
+            f"Match {reader.label}", request, call, query, until_changed=True
+        )
 
     def _other_branches(self) -> frozenset[str]:
         return self._context.membership.roles.branches - {self._context.datacenter}
@@ -360,9 +365,9 @@ class Intentions:
         return ixn.IntentionQueryCheckResponse(decision.allows_connection, access)
 
 
-def _for_consul(intention: ixn.Intention) -> ixn.Intention:
+def _for_consul(intention: ixn.Intention, reader: Release) -> ixn.Intention:
     """Drops permissions that Consul's proxies would misread. The action `deny` remains."""
-    is_misread = intention.permissions and has_later_matchers(intention.permissions)
+    is_misread = intention.permissions and has_later_matchers(intention.permissions, reader)
     return replace(intention, permissions=UNSET) if is_misread else intention
 
 

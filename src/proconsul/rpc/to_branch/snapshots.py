@@ -3,7 +3,7 @@
 import asyncio
 
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest, SnapshotResponse
+from proconsul.domain.operator.types import SAVE_OPS, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import StreamError
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.snapshot_stream import (
@@ -26,7 +26,7 @@ async def save_branch(
 ) -> tuple[SnapshotResponse, SnapshotBody]:
     """Returns the response and an archive of limited size and duration. Raises `ProconsulError`."""
     branch = to.datacenter
-    if request.op != SnapshotOp.SAVE:
+    if request.op not in SAVE_OPS:
         raise PermissionDeniedError(
             f"{branch} is a branch, and a snapshot may hold the secrets of other datacenters:"
             " restore the branch's own snapshot on one of its machines"

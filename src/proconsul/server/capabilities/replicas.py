@@ -16,7 +16,9 @@ from proconsul.domain.log.commands import COMMAND_NEEDS
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.entry import DELETE, UPSERT_WITH_STATUS_CAS
 from proconsul.domain.requirements import command_requirements, guarded_needs
+from proconsul.gossip.core.serf import Member
 from proconsul.raft.node import RaftNode
+from proconsul.server.capabilities.callers import ConsulCallers
 from proconsul.server.capabilities.remembered import PeerCapabilities
 from proconsul.state.errors import StateError
 from proconsul.state.portability import oldest_reader
@@ -46,6 +48,7 @@ class ReplicaTracker:
         router: Router,
         servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]],
         is_branch: Callable[[], bool] = lambda: False,
+        lan_members: Callable[[], Iterable[Member]] = tuple,
     ) -> None:
         """`is_branch()` returns True while this datacenter is confined, and so has no server of Consul."""
         self._is_branch = is_branch
@@ -55,6 +58,7 @@ class ReplicaTracker:
         self._router = router
         self._servers_for = servers_for
         self.remembered = PeerCapabilities(identity.node_id)
+        self.callers = ConsulCallers(router, lan_members)
         self.joining: ServerMeta | None = None
         """A server that is just being added to Raft."""
 

@@ -6,16 +6,19 @@ in temporary files, not in memory. `restore` carries out a restore on the leader
 
 import asyncio
 import io
+import os
 import time
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 from typing import IO, BinaryIO, cast
 
+from proconsul.compat.releases import CONSUL_1_16, Release, snapshot_reader
 from proconsul.domain import errors
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.mesh.config_entries.datacenter_group import not_a_datacenter
 from proconsul.domain.operator.types import (
+    SAVE_OPS,
     SnapshotOp,
     SnapshotRequest,
     SnapshotResponse,
@@ -29,6 +32,7 @@ from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
 from proconsul.rpc.to_branch.snapshots import save_branch
 from proconsul.runtime.workers import WorkerPool, load
 from proconsul.server.acl.branch_view import translation_for
+from proconsul.server.capabilities.snapshot_forms import rewritten_for
 from proconsul.server.operator.archive_files import (
     ARCHIVE_MODULE,
     READ_BYTES,
@@ -95,7 +99,7 @@ class Snapshots:
             authorizer = await routes.resolve_token_later(request.token)
         if not authorizer.snapshot():
             raise authorizer.denial(errors.MissingPermissionError("acl:write"))
-        if request.op == SnapshotOp.SAVE:
+        if request.op in SAVE_OPS:
             return await self._save(request)
         if request.op not in tuple(SnapshotOp):
             raise DomainError(f'unrecognized snapshot op "{request.op}"')
@@ -159,6 +163,8 @@ class Snapshots:
 
     async def _archive(self, request: SnapshotRequest, archive: IO[bytes]) -> SnapshotResponse:
         """Fills `archive`, and rewinds it."""
+        is_named = request.op == SnapshotOp.SAVE_FOR_CONSUL
+        reader = snapshot_reader(request.for_consul or "") if is_named else CONSUL_1_16
         await load(ARCHIVE_MODULE)
         if not request.allow_stale:
             await self._context.consistent_read()
@@ -169,13 +175,7 @@ class Snapshots:
             raise DomainError(f"Raft error when taking snapshot: {error}") from error
         try:
             with closing_on_thread(state):  # a newer snapshot may have replaced it meanwhile
-                await asyncio.to_thread(
-                    write_archive,
-                    cast("BinaryIO", archive),
-                    _meta(snapshot),
-                    state,
-                    int(time.time()),
-                )
+                await asyncio.to_thread(_write, cast("BinaryIO", archive), snapshot, state, reader)
             archive.seek(0)
         except (OSError, ArchiveError) as error:
             raise DomainError(f"failed to write snapshot file: {error}") from error
@@ -184,7 +184,13 @@ class Snapshots:
         )
 
 
-def _meta(snapshot: Snapshot) -> ArchiveMeta:
+def _write(archive: BinaryIO, snapshot: Snapshot, stored: BinaryIO, reader: Release) -> None:
+    with rewritten_for(reader, stored) as state:
+        size = snapshot.size if state is stored else os.fstat(state.fileno()).st_size
+        write_archive(archive, _meta(snapshot, size), state, int(time.time()))
+
+
+def _meta(snapshot: Snapshot, size: int) -> ArchiveMeta:
     meta = snapshot.meta
     return ArchiveMeta(
         id=snapshot.path.name,
@@ -192,7 +198,7 @@ def _meta(snapshot: Snapshot) -> ArchiveMeta:
         term=meta.term,
         configuration=meta.configuration,
         configuration_index=meta.configuration_index,
-        size=snapshot.size,
+        size=size,
     )
 
 

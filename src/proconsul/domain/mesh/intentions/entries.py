@@ -33,6 +33,8 @@ from copy import replace
 
 from msgspec import UNSET
 
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import CONSUL_1_16, Release
 from proconsul.domain.base import bytes_of, is_nil
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     EVERY_REQUEST,
@@ -231,8 +233,10 @@ def _with_rows(
     )
 
 
-def has_later_matchers(permissions: Iterable[IntentionPermission]) -> bool:
-    """Returns True for `Contains` and `IgnoreCase`, which Consul 1.16 would silently drop."""
+def has_later_matchers(permissions: Iterable[IntentionPermission], reader: Release) -> bool:
+    """Returns True for `Contains` and `IgnoreCase` if `reader` would silently drop them."""
+    if reader.has(Capability.SCHEMA_1_22):
+        return False
     headers = (header for rule in permissions if rule.http for header in rule.http.header or ())
     return any(header.contains or header.ignore_case for header in headers)
 
@@ -291,11 +295,13 @@ def entry_without_datacenters(entry: ServiceIntentionsConfigEntry) -> ServiceInt
     )
 
 
-def for_consul(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
-    """Returns the entry with denials in place of the sources that Consul 1.16 would misread."""
+def for_consul(
+    entry: ServiceIntentionsConfigEntry, reader: Release = CONSUL_1_16
+) -> ServiceIntentionsConfigEntry:
+    """Returns the entry with denials in place of the sources that this Consul would misread."""
     entry = entry_without_datacenters(entry)
     sources = [
-        _denied(source) if has_later_matchers(source.permissions or ()) else source
+        _denied(source) if has_later_matchers(source.permissions or (), reader) else source
         for source in entry.sources or ()
     ]
     return replace(entry, sources=sources or entry.sources)

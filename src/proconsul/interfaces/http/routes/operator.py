@@ -193,7 +193,13 @@ OPERATIONS = (
         supports=Supports.DC,
         traits=Trait.IGNORES_NAMESPACE,
         parameters=[
-            QueryParameter("stale", PRESENCE, "Lets any server answer, also without a leader")
+            QueryParameter("stale", PRESENCE, "Lets any server answer, also without a leader"),
+            QueryParameter(
+                "for-consul",
+                str,
+                "The version of Consul that will restore it, such as `2.0.4`. By default, Consul gets "
+                "only what 1.16 reads safely",
+            ),
         ],
         returns=Media("application/x-gzip", is_stream=True),
     ),
