@@ -13,7 +13,7 @@ import pytest
 
 from tests.current.roles_support import command_of
 from tests.interop.acl_support import MASTER, acl_ready, acls, call, call_json
-from tests.interop.agent_support import ROOT, Agents, until
+from tests.interop.agent_support import ROOT, Agents, until, version_of
 from tests.support.takeover_attempts import (
     NODE_CHECK,
     NODE_ID,
@@ -55,7 +55,7 @@ def test_attempts_through_a_client_agent(agents: Agents, program: str) -> None:
         assert (fallen, leaks_certificate) == ({}, False)
         return
     print(f"Consul fell to {dict(fallen)}, and leaked a certificate: {leaks_certificate}")
-    if call_json(client, "GET", "/v1/agent/self")["Config"]["Version"] == "1.16.4":
+    if version_of(command) == (1, 16, 4):
         assert leaks_certificate
         tried = Counter(attempt.target for attempt in attempts())
         for targets in ([NODE_ID], [SERVICE_CHECK, NODE_CHECK], [SERVICE]):

@@ -15,13 +15,14 @@ import sys
 import urllib.parse
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from proconsul.dev import waiting
+from proconsul.dev.agent_config import CURRENT_CONSUL_CONFIG
 from proconsul.dev.ports import free_port
 from proconsul.dev.process import Process
 from proconsul.dev.world import World
@@ -65,6 +66,13 @@ until: Callable[..., Any] = partial(
 def current() -> tuple[str, ...]:
     """Returns the command of today's Consul, which takes the place of `THEIRS` in tests/current."""
     return (peers.current_consul(),)
+
+
+@cache
+def version_of(consul: tuple[str, ...]) -> tuple[int, ...]:
+    """Returns the version of a Consul's command, as in `version_of(current()) >= (2, 0)`."""
+    output = subprocess.check_output([*consul, "version", "-format=json"])
+    return tuple(map(int, json.loads(output)["Version"].split(".")))
 
 
 def free_address() -> str:
@@ -126,7 +134,9 @@ class AgentProcess:
 
     def start(self, *flags: str) -> AgentProcess:
         """Start the process; it is not necessarily ready yet."""
-        self._process = self._run(self.command, self.config, *flags, cwd=self.path)
+        is_current = os.environ.get("PROCONSUL_CURRENT_CONSUL_BIN") and self.command == current()
+        defaults = CURRENT_CONSUL_CONFIG if is_current else {}
+        self._process = self._run(self.command, {**defaults, **self.config}, *flags, cwd=self.path)
         return self
 
     def stop(self, number: int = signal.SIGKILL) -> int:

@@ -8,6 +8,13 @@ from proconsul.dev.network import HostPorts
 from proconsul.dev.pki import Pki
 from proconsul.dev.spec import GATEWAY_PORT, AclSpec, Host, Software, WorldSpec
 
+CURRENT_CONSUL_CONFIG: Mapping[str, object] = {
+    "disable_update_check": True,
+    "limits": {"rpc_handshake_timeout": "1h"},
+}
+"""A server of Consul 2.0.4 closes an RPC stream that is idle for `rpc_handshake_timeout`, by default 5 s.
+Consul's own agents then fail their next write with EOF."""
+
 
 def agent_config(
     spec: WorldSpec, host: Host, hosts: Sequence[Host], ports: HostPorts, pki: Pki, data: Path
@@ -45,6 +52,8 @@ def agent_config(
             config["bootstrap_expect"] = host.datacenter.servers
     if spec.acl is not None:
         config["acl"] = _acl(spec.acl, host)
+    if host.software is Software.CURRENT_CONSUL:
+        config |= CURRENT_CONSUL_CONFIG
     config |= {**spec.agent_config, **host.datacenter.agent_config}
     return {key: value for key, value in config.items() if value is not None}
 

@@ -29,7 +29,7 @@ def consul() -> str:
 
 
 def current_consul() -> str:
-    """Returns the path of a Consul of today, such as 1.16.4, from `PROCONSUL_CURRENT_CONSUL_BIN`."""
+    """Returns the path of a Consul of today, such as 2.0.4, from `PROCONSUL_CURRENT_CONSUL_BIN`."""
     path = shutil.which(os.environ.get("PROCONSUL_CURRENT_CONSUL_BIN", ""))
     if path is None:
         missing("no current Consul: set PROCONSUL_CURRENT_CONSUL_BIN to its path")
