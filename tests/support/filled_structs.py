@@ -9,26 +9,38 @@ from msgspec import inspect
 from proconsul.domain.base import NIL
 
 
-def filled(type_: Any, text: Callable[[str], str], omitted: str = "^$") -> Any:
+def filled(
+    type_: Any,
+    text: Callable[[str], str],
+    omitted: str = "^$",
+    chosen: Callable[[str, Any], Any] = lambda _path, _info: None,
+) -> Any:
     """`text` gets a path such as "query.token". Lists and maps have one item, and byte fields are empty.
 
-    Fields whose paths match the pattern `omitted` keep their defaults.
+    Fields whose paths match the pattern `omitted` keep their defaults. If `chosen` returns a value for
+    a path and its `msgspec.inspect` type, the field gets that one.
     """
-    return _value(inspect.type_info(type_), "", text, omitted, ())
+
+    def given(path: str, info: Any) -> Any:
+        value = chosen(path, info)
+        is_text = isinstance(info, inspect.StrType | inspect.AnyType)
+        return text(path) if value is None and is_text else value
+
+    return _value(inspect.type_info(type_), "", given, omitted, ())
 
 
 def _value(
-    info: Any, path: str, text: Callable[[str], str], omitted: str, outer: tuple[type, ...]
+    info: Any, path: str, given: Callable[[str, Any], Any], omitted: str, outer: tuple[type, ...]
 ) -> Any:
     def inner(part: Any) -> Any:
-        return _value(part, path, text, omitted, outer)
+        return _value(part, path, given, omitted, outer)
 
+    if (value := given(path.lstrip("."), info)) is not None:
+        return value
     match info:
-        case inspect.StrType() | inspect.AnyType():
-            return text(path.lstrip("."))
         case inspect.StructType(cls=cls) if cls not in outer:
             fields = {
-                field.name: _value(field.type, f"{path}.{field.name}", text, omitted, (*outer, cls))
+                field.name: _value(field.type, f"{path}.{field.name}", given, omitted, (*outer, cls))
                 for field in info.fields
                 if not re.search(omitted, f"{path}.{field.name}")
             }

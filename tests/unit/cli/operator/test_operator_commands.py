@@ -81,6 +81,9 @@ def test_a_snapshot_gets_its_name_once_it_is_whole(
     )
     assert list(tmp_path.iterdir()) == []
     agent.responses["/v1/snapshot"] = (200, archive)
+    assert main(["snapshot", "save", "-for-consul", "2.0.4", str(path)]) == 1
+    assert "has ignored -for-consul" in capsys.readouterr().err
+    assert (agent.requests[-1][1], path.exists()) == ("/v1/snapshot?for-consul=2.0.4", False)
     assert main(["snapshot", "save", "-stale", str(path)]) == 0
     assert capsys.readouterr().out == "Saved and verified snapshot to index 77\n"
     assert agent.requests[-1][1] == "/v1/snapshot?stale="

@@ -21,9 +21,11 @@ from proconsul.domain.errors import (
 )
 from proconsul.domain.kv import types as kv
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
 from proconsul.raft.node import RestoreUndecided
-from proconsul.raft.snapshot_archive import ArchiveError
+from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 from proconsul.raft.snapshots import SnapshotError
 from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.rpc.snapshot_stream import nothing
@@ -33,6 +35,8 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import ServerInMemory
+from tests.support.every_field import leaves
+from tests.support.later_rows import CERTIFICATE
 from tests.support.server_support import running, server_config
 from tests.support.waiting import until
 
@@ -145,6 +149,27 @@ async def test_a_state_goes_out_and_comes_back() -> None:
         assert server.ready_for_consistent_reads
         await server.context.apply(MessageType.KVS, _write("after"))
         await until(lambda: server.store.catalog.node("s1").value is not None)
+
+
+async def test_a_later_kind_is_hidden_from_consul_unless_the_operator_names_its_version() -> None:
+    server = Server(server_config("s1"), Metrics())
+
+    async def saved_kinds(**fields: Any) -> set[str]:
+        _, archive = await server.snapshots.snapshot(SnapshotRequest(**fields), nothing())
+        state = io.BytesIO()
+        read_archive(io.BytesIO(b"".join([chunk async for chunk in archive])), state)
+        return {leaf.path.partition(".")[0] for leaf in leaves(state.getvalue())}
+
+    async with running(server):
+        await until(lambda: server.ready_for_consistent_reads)
+        write = ConfigEntryRequest("upsert", "dc1", from_map(CERTIFICATE))
+        await server.context.apply(MessageType.CONFIG_ENTRY, write)
+        op = SnapshotOp.SAVE_FOR_CONSUL
+        assert CERTIFICATE["Kind"] in await saved_kinds(op=op, for_consul="2.0.4")
+        assert CERTIFICATE["Kind"] not in await saved_kinds(op=op, for_consul="1.16.4")
+        assert CERTIFICATE["Kind"] not in await saved_kinds()
+        with pytest.raises(ProconsulError, match="cannot be saved for Consul ''"):
+            await saved_kinds(op=op)  # A server of Consul has passed it on without the version.
 
 
 async def test_only_a_few_archives_are_held_concurrently(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ from proconsul.wire import msgpack
 
 OPAQUE_KINDS = ("sameness-group",)
 """The kinds that Consul 1.16 replicates and we only store. Any other that we lack stops its state machine."""
-_DERIVED = {"Hash", "Protocol"}
+_DERIVED = {"Hash", "Protocol", "TemplatedPolicies.TemplateID"}
 """Consul computes these from the other fields."""
 _PER_DATACENTER = (b"CreateIndex", b"ModifyIndex", b"Hash", b"Status")
 
