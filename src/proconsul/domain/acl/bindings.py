@@ -18,7 +18,12 @@ from msgspec import Struct
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.ready_roles import ADMIN_ROLE
-from proconsul.domain.acl.templates import NODE_TEMPLATE, SERVICE_TEMPLATE, check_template
+from proconsul.domain.acl.templates import (
+    NODE_TEMPLATE,
+    NOMAD_SERVER_TEMPLATE,
+    SERVICE_TEMPLATE,
+    check_template,
+)
 from proconsul.domain.errors import DomainError
 from proconsul.util.gocase import ascii_lower
 from proconsul.util.goquote import go_quote
@@ -35,7 +40,7 @@ _BUILTIN_POLICY_IDS = (t.POLICY_MANAGEMENT_ID, t.POLICY_READ_ONLY_ID)
 _RESERVED_NAMES = {
     POLICY: ("global-management", "builtin/global-read-only"),
     ROLE: (ADMIN_ROLE,),
-    TEMPLATE: ("builtin/nomad-server",),  # It has `acl:write`.
+    TEMPLATE: (NOMAD_SERVER_TEMPLATE,),  # It has `acl:write`.
 }
 
 _VARIABLE = re.compile(r"\$\{([^${}]*)\}")

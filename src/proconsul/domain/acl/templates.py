@@ -1,6 +1,7 @@
 """Templated policies (Consul 1.17): built-in rules that tokens and roles use without a stored policy."""
 
 import hashlib
+import re
 from typing import NamedTuple
 
 from proconsul.domain.acl.types import IDENTITY_NAME, ACLPolicy, ACLTemplatedPolicy
@@ -9,6 +10,10 @@ from proconsul.util.goquote import go_quote
 
 SERVICE_TEMPLATE = "builtin/service"
 NODE_TEMPLATE = "builtin/node"
+NOMAD_SERVER_TEMPLATE = "builtin/nomad-server"
+_GATEWAY_TEMPLATE = "builtin/api-gateway"
+_LITERAL_NAME = re.compile(r"[\w .:@/-]+")
+"""Such a name means itself between the quotes of a rule."""
 _NAME = "{{.Name}}"
 _NAME_SCHEMA = (
     '{"type": "object", "properties": {"name": {"type": "string", "minLength": 1}},'
@@ -41,7 +46,7 @@ def _read_all(*resources: str) -> str:
 
 
 TEMPLATES = {
-    "builtin/api-gateway": Template(
+    _GATEWAY_TEMPLATE: Template(
         "Permissions for an API gateway.",
         '\nmesh = "read"' + _read_all("node", "service") + _write("service", _NAME),
     ),
@@ -55,11 +60,9 @@ TEMPLATES = {
         "Permissions for a Nomad client.",
         _read_all("agent", "node") + _write("service_prefix", "") + _read_all("key"),
     ),
-    "builtin/nomad-server": Template(
+    NOMAD_SERVER_TEMPLATE: Template(
         "Permissions for a Nomad server.",
-        '\nacl = "write"\nmesh = "write"'
-        + _read_all("agent", "node")
-        + _write("service_prefix", ""),
+        '\nacl = "write"' + _read_all("agent", "node") + _write("service_prefix", ""),
     ),
     SERVICE_TEMPLATE: Template(
         "Permissions to register a service and its sidecar, and to discover other services.",
@@ -92,9 +95,15 @@ def check_template(policy: ACLTemplatedPolicy) -> None:
 
 
 def render_template(policy: ACLTemplatedPolicy) -> ACLPolicy:
-    """Returns the policy that a templated policy stands for. Raises `DomainError`."""
-    check_template(policy)
-    rules = TEMPLATES[policy.template_name].render(policy.name)
+    """Returns the policy that a templated policy stands for. Raises `DomainError`.
+
+    Consul stores more than `check_template` accepts: a name that no rule uses, and any name of a gateway.
+    """
+    template = find_template(policy.template_name)
+    is_gateway = policy.template_name == _GATEWAY_TEMPLATE and _LITERAL_NAME.fullmatch(policy.name)
+    if template.schema and not is_gateway:
+        check_template(policy)
+    rules = template.render(policy.name)
     return ACLPolicy(
         id=hashlib.blake2b(rules.encode(), digest_size=16).hexdigest(),
         name=f"synthetic-policy-{policy.template_name}-{policy.name}".removesuffix("-"),

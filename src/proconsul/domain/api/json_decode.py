@@ -13,7 +13,7 @@ from typing import Any, get_args, get_origin
 
 import msgspec
 
-from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
+from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLTemplatedPolicy, ACLToken
 from proconsul.domain.base import Int64, Uint64, non_optional, zero_value
 from proconsul.domain.catalog.definitions import (
     CheckDefinition,
@@ -47,6 +47,7 @@ type _Field = tuple[str, Any, str, type | None]
 """The attribute, its type, its name for error texts, and the type of JSON values that need no conversion."""
 
 _IGNORED: dict[type, frozenset[str]] = {
+    ACLTemplatedPolicy: frozenset({"templateid"}),
     CheckType: frozenset({"serviceid", "service_id"}),
     DeregisterRequest: frozenset({"address"}),
     HealthCheck: frozenset({"exposedport", "interval", "timeout"}),

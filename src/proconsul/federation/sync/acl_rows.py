@@ -9,7 +9,7 @@ A revocation or a new branch encodes all ACLs again.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from copy import replace
+from copy import copy, replace
 from typing import Any
 
 from msgspec import Raw, structs
@@ -64,7 +64,16 @@ def _encoded(row: AclRow | None) -> bytes | None:
     if isinstance(row, t.ACLToken):
         row = row.hashed() if is_nil(row.raw_hash) else row
         row = replace(row, secret_id="", roles=_without_names(row.roles))
+    if row.templated_policies:
+        row = structs.replace(row, templated_policies=list(map(_with_nil, row.templated_policies)))
     return encode(replace(row, policies=_without_names(row.policies)))
+
+
+def _with_nil(policy: t.ACLTemplatedPolicy) -> t.ACLTemplatedPolicy:
+    """Encodes empty variables as nil. Sites compare rows by their bytes, so that form must not change."""
+    if not policy.template_variables:
+        structs.force_setattr(policy := copy(policy), "template_variables", None)
+    return policy
 
 
 def _without_names(links: list[t.ACLLink] | None) -> list[t.ACLLink] | None:
@@ -176,10 +185,10 @@ class AclReader:
         if row is None or not (branches := self._branches()):
             return encoded
         is_policy = kind is RowKind.POLICIES
-        copy = BranchAcls.policy if is_policy else BranchAcls.role
+        copy_of = BranchAcls.policy if is_policy else BranchAcls.role
         named = (row.datacenters or ()) if is_policy else self._view("").scopes(row)
         copies = branch_values(
-            lambda branch: _encoded(copy(self._view(branch), row)), branches.intersection(named)
+            lambda branch: _encoded(copy_of(self._view(branch), row)), branches.intersection(named)
         )
         return encoded._replace(for_branches=copies)
 

@@ -22,6 +22,7 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import may_vote
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import THIS_BUILD
+from proconsul.domain.acl.types import ACLRole, ACLToken
 from proconsul.raft.core.membership import has_vote, voters
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.scheduler import run_steps
@@ -31,6 +32,7 @@ from proconsul.server.subsystem import Subsystem
 from proconsul.server.verification.members import VerifiedMembers
 from proconsul.state import peerings
 from proconsul.state.portability import unshareable
+from proconsul.state.table import ROLES, TOKENS
 from proconsul.state.tables import GUARDED_COMMANDS
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
@@ -69,7 +71,8 @@ async def admit(
         for subsystem in subsystems:
             if subsystem.before_consul_joins is not None:
                 await subsystem.before_consul_joins(server)
-        if context.store.tables.needed or _has_own_entries(context):
+        has_nil = not server.is_proconsul and _has_templates_without_variables(context)
+        if context.store.tables.needed or _has_own_entries(context) or has_nil:
             # The last snapshot may have what was deleted since, and the server lacks some log entries.
             await raft.snapshot(keep_trailing=False)
         if context.store.metadata.has_records() and not server.has(Capability.RECORDS):
@@ -88,6 +91,13 @@ def _has_own_entries(context: ServerContext) -> bool:
     return store.config_entries.had_later_kinds() or bool(
         store.metadata.last_write() or store.tables.max_index(GUARDED_COMMANDS)
     )
+
+
+def _has_templates_without_variables(context: ServerContext) -> bool:
+    """The log may have nil for their variables, with which Consul would crash its secondaries."""
+    tables = context.store.tables
+    owners: list[ACLToken | ACLRole] = [*TOKENS.rows(tables).values(), *ROLES.rows(tables).values()]
+    return any(not policy.name for row in owners for policy in row.templated_policies or ())
 
 
 class Replacements:

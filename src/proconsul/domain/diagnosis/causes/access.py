@@ -35,6 +35,19 @@ GARBLED_RULES = PlainCause(
     ),
     branch_may_report=True,
 )
+NOMAD_WITHOUT_MESH = PlainCause(
+    "nomad-without-mesh-write",
+    Component.CONFIGURATION,
+    Severity.NOTE,
+    "A token, role or binding rule with `builtin/nomad-server` lacks the permission that Nomad needs for"
+    " jobs with gateways.",
+    investigate(
+        "if Nomad runs gateways, run `proconsul acl policy create -name nomad-mesh -rules"
+        " 'mesh = \"write\"'`. Add that policy to each of these tokens and roles, and bind it with the"
+        ' selector of each of these rules. Otherwise, a policy with mesh = "read" ends this note'
+    ),
+    branch_may_report=True,
+)
 UNRESTRICTED_IDENTITY = Cause(
     "identity-admitted-by-wildcard",
     Component.INTENTIONS,

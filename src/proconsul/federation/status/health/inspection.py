@@ -29,6 +29,7 @@ from proconsul.federation.status.health.configuration import (
 from proconsul.federation.status.health.outdated import outdated_agents
 from proconsul.federation.status.health.roll_call import roll_call
 from proconsul.federation.status.health.signer import signer_faults
+from proconsul.federation.status.health.templates import nomad_without_mesh
 from proconsul.federation.status.reports import Beliefs, Inspection, TrustedKeys, health_row
 from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.mesh.ca.authority import CertificateAuthority
@@ -100,6 +101,7 @@ class Inspector:
         if is_leader and not is_quiet:
             found += unknown_sources(context, self._network.router.datacenters())
             found += single_gateway(context, len(own.servers))
+            found += await nomad_without_mesh(context)
         found += standing_findings.faults(context.datacenter, own, self._standing)
         found += (*await standing_findings.warnings(context), *self._copies())
         return Inspection(
