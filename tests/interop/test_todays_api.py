@@ -230,6 +230,8 @@ def test_nothing_is_sent_to_a_leader_of_consul_that_it_would_drop(agents: Agents
         agents.client(OURS, "follower", leader, server=True),
     ):
         assert b"cannot store" in ready(ours).request("PUT", "/v1/catalog/register", body)[2]
+        local = {"Name": "web", "Ports": PORTS}
+        assert b"cannot store" in ours.request("PUT", "/v1/agent/service/register", local)[2]
 
 
 def test_consul_is_not_added_to_raft_while_a_later_field_is_in_use(agents: Agents) -> None:

@@ -114,7 +114,7 @@ _VALID: dict[str, Any] = {
     "Kind": "connect-proxy", "DestinationServiceName": "web", "Expose": _EXPOSE, "Status": "warning",
     "Weights": {"Passing": 2, "Warning": 3}, "Mode": "", "DestinationType": "service",
     **dict.fromkeys(("Indexes", "PeerName", "Partition", "DestinationPartition", "Connect", "SocketPath",
-                     "LocalBindSocketPath")),
+                     "LocalBindSocketPath", "Ports")),
 }  # fmt: skip
 
 

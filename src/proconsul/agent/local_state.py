@@ -16,6 +16,7 @@ from proconsul.domain.catalog.types import CRITICAL, HealthCheck, NodeService
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import Spellings
+from proconsul.util.refusal import Refusal
 
 
 class LocalStateError(ProconsulError):
@@ -29,6 +30,8 @@ class ServiceEntry(Struct):
     token: str = ""
     in_sync: bool = False
     deleted: bool = False
+    refusal: Refusal | None = None
+    """Why the servers last refused it, if it has a field that some releases cannot store."""
 
 
 class CheckEntry(Struct):

@@ -165,6 +165,8 @@ class ServerCalls:
                     self._check_capability(method, server)
                 if not method.is_read:
                     self._check_write(method, request, server)
+                    adapted = self._router.adapt_write(self._datacenter, request)
+                    body = body if adapted is request else encode(adapted)
                 try:
                     if finish is not None:
                         return await finish()

@@ -13,10 +13,12 @@ import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from itertools import islice
+from typing import Any
 
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import ServerSet
+from proconsul.domain.catalog.port_forms import write_for_consul
 from proconsul.domain.errors import DomainError
 from proconsul.domain.requirements import requirements
 from proconsul.rpc.client.liveness import QUIET_S
@@ -212,6 +214,15 @@ class Router:
             return
         if problem := self.server_set(datacenter).unstorable(found):
             raise DomainError(problem.reason)
+
+    def adapt_write(self, datacenter: str, request: Any) -> Any:
+        """Returns a write in the form that all servers there accept; the same object if it has that form.
+
+        Any of them may forward it to a leader of Consul. A leader of ours accepts Consul's form, too.
+        """
+        if (adapted := write_for_consul(request)) is request:
+            return request
+        return request if all(row.is_proconsul for row in self.servers(datacenter)) else adapted
 
     def check_local_write(self, datacenter: str, via: ServerMeta | None = None) -> None:
         """Raises `DomainError` if a server could pass a write that is meant for a secondary to the primary.

@@ -126,7 +126,9 @@ def _check_fields(node: c.Node, service: c.NodeService) -> None:
     if tag := next(filter(_CONTROL.search, service.tags or ()), ""):
         raise DomainError(f"the tag {shown(tag)} has control characters")
     tagged = (service.tagged_addresses or {}).values()
-    ports = (service.port, *(address.port for address in tagged))
+    named = service.ports or ()
+    require(len(named) <= r.TAGS_MAX, f"an instance has more than {r.TAGS_MAX} ports")
+    ports = (service.port, *(row.port for row in named), *(address.port for address in tagged))
     require(all(port in _PORTS for port in ports), "a port is out of range")
     values = (*(node.meta or {}).values(), *(service.meta or {}).values())
     is_refused = (
@@ -140,6 +142,7 @@ def _check_fields(node: c.Node, service: c.NodeService) -> None:
 def _names_in(node: c.Node, service: c.NodeService) -> Iterator[str]:
     yield from (node.node, node.address, node.datacenter, service.address)
     yield from (*(node.meta or ()), *(service.meta or ()))
+    yield from (row.name for row in service.ports or ())
     for locality in (node.locality, service.locality):
         yield from astuple(locality) if locality else ()
     for pair in (node.tagged_addresses or {}).items():

@@ -10,6 +10,9 @@ from contextlib import asynccontextmanager, suppress
 from copy import replace
 from ipaddress import ip_address
 
+from msgspec import UNSET
+
+from proconsul.compat.servers import ServerSet
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError
 from proconsul.domain.log.messages import MessageType
@@ -18,6 +21,7 @@ from proconsul.domain.peering import resources as r
 from proconsul.domain.peering import types as p
 from proconsul.domain.peering.service_names import claimed_domain
 from proconsul.domain.peering.trust import claim_problem
+from proconsul.domain.requirements import requirements
 from proconsul.mesh.virtual_ips import allocation
 from proconsul.peering import import_checks as checks
 from proconsul.peering.import_checks import require, shown
@@ -113,9 +117,10 @@ class Importer:
         instances: list[c.CheckServiceNode] = []
         first_error: Refusal | None = None
         sender = self._sender()
+        servers = self._context.raft_servers()
         for item in items:
             try:
-                instances.append(checks.read_instance(item, name, sender))
+                instances.append(_storable(checks.read_instance(item, name, sender), servers))
             except DomainError as error:
                 first_error = first_error or Refusal(str(error))
             yield
@@ -240,6 +245,13 @@ async def remove_imported(context: ServerContext, peering: p.Peering) -> None:
             MessageType.DEREGISTER, c.DeregisterRequest(node=node, peer_name=peering.name)
         )
     await log.repair_virtual_ips()
+
+
+def _storable(row: c.CheckServiceNode, servers: ServerSet) -> c.CheckServiceNode:
+    """Keeps only the default port beside a server that cannot store several. Health must still arrive."""
+    if row.service.ports and servers.unstorable(requirements(row.service)):
+        return replace(row, service=replace(row.service, ports=UNSET))
+    return row
 
 
 def _deletions(catalog: Tables, peer: str) -> Iterator[Change]:

@@ -75,7 +75,7 @@ class Locality(_message.Message):
     def __init__(self, region: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
 
 class Service(_message.Message):
-    __slots__ = ("kind", "id", "service", "tags", "address", "meta", "port", "weights", "enable_tag_override", "proxy", "connect", "locally_registered_as_sidecar", "indexes", "tagged_addresses", "socket_path", "peer_name", "locality")
+    __slots__ = ("kind", "id", "service", "tags", "address", "meta", "port", "weights", "enable_tag_override", "proxy", "connect", "locally_registered_as_sidecar", "indexes", "tagged_addresses", "socket_path", "peer_name", "locality", "ports")
     class MetaEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -107,6 +107,7 @@ class Service(_message.Message):
     SOCKET_PATH_FIELD_NUMBER: _ClassVar[int]
     PEER_NAME_FIELD_NUMBER: _ClassVar[int]
     LOCALITY_FIELD_NUMBER: _ClassVar[int]
+    PORTS_FIELD_NUMBER: _ClassVar[int]
     kind: str
     id: str
     service: str
@@ -124,7 +125,18 @@ class Service(_message.Message):
     socket_path: str
     peer_name: str
     locality: Locality
-    def __init__(self, kind: _Optional[str] = ..., id: _Optional[str] = ..., service: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., meta: _Optional[_Mapping[str, str]] = ..., port: _Optional[int] = ..., weights: _Optional[_Union[Weights, _Mapping]] = ..., enable_tag_override: _Optional[bool] = ..., proxy: _Optional[_Union[Proxy, _Mapping]] = ..., connect: _Optional[_Union[Connect, _Mapping]] = ..., locally_registered_as_sidecar: _Optional[bool] = ..., indexes: _Optional[_Union[Indexes, _Mapping]] = ..., tagged_addresses: _Optional[_Mapping[str, Address]] = ..., socket_path: _Optional[str] = ..., peer_name: _Optional[str] = ..., locality: _Optional[_Union[Locality, _Mapping]] = ...) -> None: ...
+    ports: _containers.RepeatedCompositeFieldContainer[NamedPort]
+    def __init__(self, kind: _Optional[str] = ..., id: _Optional[str] = ..., service: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., meta: _Optional[_Mapping[str, str]] = ..., port: _Optional[int] = ..., weights: _Optional[_Union[Weights, _Mapping]] = ..., enable_tag_override: _Optional[bool] = ..., proxy: _Optional[_Union[Proxy, _Mapping]] = ..., connect: _Optional[_Union[Connect, _Mapping]] = ..., locally_registered_as_sidecar: _Optional[bool] = ..., indexes: _Optional[_Union[Indexes, _Mapping]] = ..., tagged_addresses: _Optional[_Mapping[str, Address]] = ..., socket_path: _Optional[str] = ..., peer_name: _Optional[str] = ..., locality: _Optional[_Union[Locality, _Mapping]] = ..., ports: _Optional[_Iterable[_Union[NamedPort, _Mapping]]] = ...) -> None: ...
+
+class NamedPort(_message.Message):
+    __slots__ = ("port", "name", "default")
+    PORT_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_FIELD_NUMBER: _ClassVar[int]
+    port: int
+    name: str
+    default: bool
+    def __init__(self, port: _Optional[int] = ..., name: _Optional[str] = ..., default: _Optional[bool] = ...) -> None: ...
 
 class Weights(_message.Message):
     __slots__ = ("passing", "warning")

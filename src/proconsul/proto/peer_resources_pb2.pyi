@@ -62,7 +62,7 @@ class Node(_message.Message):
     def __init__(self, id: _Optional[str] = ..., node: _Optional[str] = ..., address: _Optional[str] = ..., datacenter: _Optional[str] = ..., tagged_addresses: _Optional[_Mapping[str, str]] = ..., meta: _Optional[_Mapping[str, str]] = ..., locality: _Optional[_Union[_catalog_pb2.Locality, _Mapping]] = ...) -> None: ...
 
 class Service(_message.Message):
-    __slots__ = ("kind", "id", "service", "tags", "address", "meta", "port", "weights", "proxy", "connect", "tagged_addresses", "locality")
+    __slots__ = ("kind", "id", "service", "tags", "address", "meta", "port", "weights", "proxy", "connect", "tagged_addresses", "locality", "ports")
     class Proxy(_message.Message):
         __slots__ = ("destination_service_name", "destination_service_id")
         DESTINATION_SERVICE_NAME_FIELD_NUMBER: _ClassVar[int]
@@ -101,6 +101,7 @@ class Service(_message.Message):
     CONNECT_FIELD_NUMBER: _ClassVar[int]
     TAGGED_ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     LOCALITY_FIELD_NUMBER: _ClassVar[int]
+    PORTS_FIELD_NUMBER: _ClassVar[int]
     kind: str
     id: str
     service: str
@@ -113,7 +114,8 @@ class Service(_message.Message):
     connect: Service.Connect
     tagged_addresses: _containers.MessageMap[str, _catalog_pb2.Address]
     locality: _catalog_pb2.Locality
-    def __init__(self, kind: _Optional[str] = ..., id: _Optional[str] = ..., service: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., meta: _Optional[_Mapping[str, str]] = ..., port: _Optional[int] = ..., weights: _Optional[_Union[_catalog_pb2.Weights, _Mapping]] = ..., proxy: _Optional[_Union[Service.Proxy, _Mapping]] = ..., connect: _Optional[_Union[Service.Connect, _Mapping]] = ..., tagged_addresses: _Optional[_Mapping[str, _catalog_pb2.Address]] = ..., locality: _Optional[_Union[_catalog_pb2.Locality, _Mapping]] = ...) -> None: ...
+    ports: _containers.RepeatedCompositeFieldContainer[_catalog_pb2.NamedPort]
+    def __init__(self, kind: _Optional[str] = ..., id: _Optional[str] = ..., service: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., meta: _Optional[_Mapping[str, str]] = ..., port: _Optional[int] = ..., weights: _Optional[_Union[_catalog_pb2.Weights, _Mapping]] = ..., proxy: _Optional[_Union[Service.Proxy, _Mapping]] = ..., connect: _Optional[_Union[Service.Connect, _Mapping]] = ..., tagged_addresses: _Optional[_Mapping[str, _catalog_pb2.Address]] = ..., locality: _Optional[_Union[_catalog_pb2.Locality, _Mapping]] = ..., ports: _Optional[_Iterable[_Union[_catalog_pb2.NamedPort, _Mapping]]] = ...) -> None: ...
 
 class Check(_message.Message):
     __slots__ = ("node", "check_id", "name", "status", "service_id", "service_name")

@@ -18,6 +18,7 @@ from proconsul.domain.acl.authorizer import (
 )
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.imported import require_imported
+from proconsul.domain.catalog.port_forms import may_lack_ports, returns_services, with_default_ports
 from proconsul.domain.codec.decoding import (
     BATCH_BYTES,
     decode_large,
@@ -176,6 +177,15 @@ def charge_response(method: str, size: int) -> None:
         charge(size)
 
 
+async def filled_response(method: Method, response: bytes) -> bytes:
+    """Returns another server's response with the default ports of its services."""
+    response_type: Any = method.response
+    if not (returns_services(response_type) and may_lack_ports(response)):
+        return response
+    is_short = len(response) <= INLINE_RESPONSE_BYTES_MAX
+    return with_default_ports(response) if is_short else await compute(with_default_ports, response)
+
+
 async def decode_response[ResponseT](
     method: Method[Any, ResponseT], response: bytes, request: object = None
 ) -> ResponseT:
@@ -185,6 +195,7 @@ async def decode_response[ResponseT](
     name a peer: `DomainError` is then raised if the server has ignored that.
     """
     type_ = cast("type[ResponseT]", method.response)
+    response = await filled_response(method, response)
     is_short = len(response) <= INLINE_RESPONSE_BYTES_MAX
     decoded = decode(response, type_) if is_short else await compute(decode_large, response, type_)
     if method.is_read and len(response) > BATCH_BYTES:

@@ -22,7 +22,7 @@ from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
 from proconsul.net.stream import PeerInfo
-from proconsul.rpc.admission import Admission, Admit, Serve, decode_response
+from proconsul.rpc.admission import Admission, Admit, Serve, decode_response, filled_response
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.encoding import CACHE_S, Encoded, encode_response
@@ -144,6 +144,7 @@ class Forwarder:
         self._hooks = hooks
         (self._branches,) = (each.branch_limits for each in hooks if each.branch_limits)
         self._checks = [each.check for each in hooks if each.check]
+        self._adapters = [each.adapt_write for each in hooks if each.adapt_write]
         self._encoders = {key: hook for each in hooks for key, hook in each.encoders.items()}
         self._senders = {key: hook for each in hooks for key, hook in each.senders.items()}
         self.interceptor: Interceptor | None = None
@@ -483,7 +484,7 @@ class Forwarder:
         self, method: Method, request: Any, response: bytes, keeps_encoding: bool
     ) -> Any:
         if keeps_encoding:
-            return Encoded(response)
+            return Encoded(await filled_response(method, response))
         return await decode_response(method, response, request)
 
     async def _pause(self, changed: asyncio.Event) -> None:
@@ -503,6 +504,10 @@ class Forwarder:
         if not method.is_read:
             datacenter = method.datacenter_of(request) or self._config.datacenter
             self._check_write(datacenter, request)
+            for adapt in self._adapters:
+                if (adapted := adapt(datacenter, request)) is not request:
+                    request = adapted
+                    body = encode(adapted)
         if client.get() and options_of(request).min_query_index:
             return self._blocking(send, body, source)
         return send(body)

@@ -28,6 +28,8 @@ class CallHooks(Struct, frozen=True):
     The flag is True if the server itself needs the call, and not its agent or a user."""
     check_remote_write: Callable[[str, Any], None] | None = None
     """Sees the datacenter and the request of a write before it is sent there."""
+    adapt_write: Callable[[str, Any], Any] | None = None
+    """Returns a forwarded write in the form that the servers of a datacenter, even this one, accept."""
     senders: Mapping[Method, Callable[[Any, Send], Awaitable[bytes]]] = {}
     """Each wraps the requests of `call_datacenter` to the primary, and returns the plain response."""
     encoders: Mapping[Method, Callable[[Any, list[bytes], str], Awaitable[list[bytes]]]] = {}

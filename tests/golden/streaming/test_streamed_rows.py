@@ -28,7 +28,7 @@ NOT_SENT = {
     # The proxies of Consul follow no request to disconnect.
     "Mesh.SiteDisconnects",
     # Consul 1.16 lacks these, and drops them from responses in msgpack, too.
-    "Service.Ports", "Mesh.ValidateClusters", "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
+    "Mesh.ValidateClusters", "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
     "ServiceDefaults.MaxRequestHeadersKB", "Listener.MaxRequestHeadersKB",
     "Filters.RetryFilter", "Filters.TimeoutFilter", "Rule.ResponseFilters", "Backend.ResponseFilters",
     "Gateway.Defaults", "Backend.Limits", "Limits.PassiveHealthCheck", "TLS.ECDHCurves",

@@ -5,6 +5,7 @@ from copy import replace
 
 import pytest
 
+from proconsul.compat.releases import CONSUL_1_16, CONSUL_2_0_4, Release
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError
 from proconsul.domain.log.messages import MessageType, encode_command
@@ -42,6 +43,20 @@ async def test_an_instance_is_stored_in_the_catalog_of_its_peer_only(leader: Lea
     assert (node.id, node.address, web.port, check.status) == (NODE_ID, "10.1.0.1", 80, "passing")
     assert {node.peer_name, web.peer_name, check.peer_name} == {"east"}
     assert (leader.store.tables.nodes, list(leader.store.tables.imported)) == ({}, ["east"])
+
+
+@pytest.mark.parametrize("release", [CONSUL_2_0_4, CONSUL_1_16])
+async def test_several_ports_are_imported_as_far_as_the_servers_store_them(
+    leader: Leader, release: Release
+) -> None:
+    ports = [c.ServicePort("admin", 90), c.ServicePort("http", 81, default=True)]
+    leader.run_beside(release)
+    east = await leader.importer()
+    await east.apply(*service(instance("web", port=0, ports=ports)))
+    stored = leader.instances("web")[0].service
+    assert (stored.port, stored.ports or None) == (81, ports if release is CONSUL_2_0_4 else None)
+    with pytest.raises(DomainError, match="out of range"):
+        await east.apply(*service(instance("web", ports=[c.ServicePort("admin", 70000)])))
 
 
 async def test_fields_outside_the_allowed_list_are_dropped(leader: Leader) -> None:

@@ -57,7 +57,8 @@ def service_id_of(definition: ServiceDefinition) -> str:
 
 
 def with_defaults(service: NodeService) -> NodeService:
-    """The service with its ID, weights of 1, and tagged addresses if its address is an IP address."""
+    """The service with its ID, port, weights of 1, and tagged addresses if its address is an IP address."""
+    service = service.with_default_port()  # the files of Consul's data directory lack it
     tagged = dict(service.tagged_addresses or {})
     try:
         version: int = ipaddress.ip_address(service.address).version

@@ -1,7 +1,7 @@
 """Registrations that HTTP clients ask for: the token's permissions are checked, and the catalog has the
 change before the request is answered."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from copy import replace
 
 from proconsul.agent.access import AgentAccess
@@ -12,9 +12,11 @@ from proconsul.cluster.identity import Identity
 from proconsul.domain.acl.gateways import announces_server, gateway_denied, needs_existing_gateway
 from proconsul.domain.catalog.definitions import CheckDefinition, ServiceDefinition, UnknownIdError
 from proconsul.domain.catalog.types import MESH_GATEWAY
+from proconsul.domain.errors import DomainError
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
+from proconsul.util.goquote import go_quote
 
 
 class GuardedRegistrations:
@@ -79,6 +81,17 @@ class GuardedRegistrations:
                 await registrations.flushed()
 
         await self._apply(change)
+        self._require_accepted(map(service_id_of, definitions))
+
+    def _require_accepted(self, service_ids: Iterable[str]) -> None:
+        """Raises `DomainError` if a server cannot store a service. Only an upgrade would end that."""
+        entries = self._state.service_entries()
+        for entry in filter(None, map(entries.get, service_ids)):
+            if entry.refusal:
+                raise DomainError(
+                    f"the catalog refuses the service {go_quote(entry.service.id)}, which this agent"
+                    f" keeps and sends again until you deregister it: {entry.refusal}"
+                )
 
     async def _check_role(self, definition: ServiceDefinition) -> None:
         """Raises `PermissionDeniedError` for a mesh gateway or a server that the token may not register."""

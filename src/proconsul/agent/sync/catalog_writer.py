@@ -28,6 +28,7 @@ from proconsul.domain.requirements import requirements
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
+from proconsul.util.refusal import Refusal
 
 log = logging.getLogger("proconsul.anti_entropy")
 
@@ -155,7 +156,12 @@ class CatalogWriter:
             for check in sent:
                 await self._send_status(check)
             return
+        except ProconsulError as error:
+            if is_refusal(error) and requirements(service) and entry.service is service:
+                entry.refusal = Refusal(str(error))
+            raise
         log.info("Synced service: service=%s", service.id)
+        entry.refusal = None
         entry.in_sync = entry.service is service
         for check, result in zip(sent, results, strict=True):
             check.in_sync = check.check is result

@@ -6,6 +6,7 @@ Anti-entropy then sends the marked entries. Follows `updateSyncState` of Consul'
 from copy import replace
 
 from proconsul.agent.local_state import LocalState
+from proconsul.domain.catalog.port_forms import is_same_service
 from proconsul.domain.catalog.types import CONSUL_SERVICE, SERF_CHECK_ID, HealthCheck, NodeService
 from proconsul.domain.mesh.virtual_ips import without_virtual_tags
 
@@ -25,7 +26,8 @@ def compare_services(state: LocalState, remote: dict[str, NodeService]) -> None:
         if entry.service.enable_tag_override and entry.service.tags != service.tags:
             state.adopt_tags(service_id, service.tags)
         local = without_virtual_tags(entry.service)
-        entry.in_sync = local.is_same(_without_defaults(without_virtual_tags(service), local))
+        theirs = _without_defaults(without_virtual_tags(service), local)
+        entry.in_sync = is_same_service(local, theirs)
     for service_id, entry in list(entries.items()):
         if service_id not in remote:
             # ACLs may hide the service from the list, so its removal has to be sent at least once.

@@ -38,7 +38,10 @@ def routing_subsystems(
         remote_catalog=RemoteCatalog(context, cluster.acl).endpoints(),
     )
     groups = CallHooks(check=federation.groups.check, resolve=federation.groups.endpoint)
-    releases = CallHooks(check_remote_write=partial(check_branch_write, context))
+    releases = CallHooks(
+        check_remote_write=partial(check_branch_write, context),
+        adapt_write=cluster.network.router.adapt_write,
+    )
     all_hooks = branches, groups, releases, delta_hooks()
     return [Subsystem(endpoints=(), hooks=hooks) for hooks in all_hooks]
 

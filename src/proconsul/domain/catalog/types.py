@@ -309,7 +309,7 @@ class NodeService(GoStruct, frozen=True, gc=False):
         return self.kind in GATEWAY_KINDS
 
     def with_default_port(self) -> NodeService:
-        """Fills in `port` with the default one of `ports`, or the first, for callers that know only one."""
+        """Fills in `port` with the default one of `ports`, or the first (`domain.catalog.port_forms`)."""
         if self.port or not self.ports:
             return self
         return replace(self, port=max(self.ports, key=attrgetter("default")).port)
@@ -382,6 +382,7 @@ class ServiceNode(GoStruct, frozen=True, gc=False):
 
 def service_node(node: Node, service: NodeService) -> ServiceNode:
     """Joins an instance with its node."""
+    service = service.with_default_port()
     return ServiceNode(
         node.id,
         node.node,

@@ -47,6 +47,7 @@ def shared_service(service: c.NodeService) -> c.NodeService:
         tagged_addresses=tagged or None,
         meta=service.meta or None,
         port=service.with_default_port().port,
+        ports=service.ports or UNSET,
         weights=weights if weights and weights.is_valid() else c.DEFAULT_WEIGHTS,
         locality=_known(service.locality),
         peer_name=service.peer_name,

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.compact import compact_instance
+from proconsul.domain.catalog.port_forms import with_default_ports
 from proconsul.domain.catalog.subscriptions import ViewEvent, ViewOp, ViewRequest, digest_of
 from proconsul.domain.catalog.types import CheckServiceNode, connect_target
 from proconsul.domain.codec.decoding import decode_large
@@ -81,7 +82,8 @@ class View:
         upserts = yield from map_rows(
             event.upserts or (),
             lambda data: _Instance(
-                compact_instance(decode_large(data, CheckServiceNode)), len(data)
+                compact_instance(decode_large(with_default_ports(bytes(data)), CheckServiceNode)),
+                len(data),
             ),
         )
         if self.is_refused:

@@ -23,6 +23,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.server.catalog.central_config import merge_rows, merge_service, merge_service_node
+from proconsul.server.catalog.consul_clients import ConsulClients
 from proconsul.server.catalog.coordinates import Coordinates
 from proconsul.server.catalog.gateways import Gateways
 from proconsul.server.catalog.health import HealthEndpoints
@@ -49,10 +50,13 @@ them to all datacenters."""
 class Catalog:
     """The catalog of the server's datacenter."""
 
-    def __init__(self, context: ServerContext, datacenters: Callable[[], list[str]]) -> None:
+    def __init__(
+        self, context: ServerContext, datacenters: Callable[[], list[str]], consul: ConsulClients
+    ) -> None:
         """`datacenters()` returns all known ones, the nearest first."""
         self._context = context
         self._datacenters = datacenters
+        self._consul = consul
         self._scanner = Scanner(context)
 
     async def register(self, request: c.RegisterRequest, call: Call) -> Empty:
@@ -73,7 +77,7 @@ class Catalog:
         if self._is_first_transparent_sidecar(request.service):
             await self._context.set_flags(virtual_ips.FLAGS)
             return await self.register(request, call)  # the state may have changed since the checks
-        await self._context.apply(MessageType.REGISTER, request)
+        await self._context.apply(MessageType.REGISTER, self._consul.for_log(request))
         return Empty()
 
     def _is_first_transparent_sidecar(self, service: c.NodeService | None) -> bool:
@@ -247,13 +251,19 @@ class Catalog:
                 watch,
             )
 
-        return await self._scanner.scan("NodeServiceList", request, call, query)
+        response = await self._scanner.scan("NodeServiceList", request, call, query)
+        return self._consul.for_comparison(response, call)
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Catalog` except for gateways."""
         with_limit = self._context.writers.with_limit
         return [
-            Endpoint(methods.CATALOG_REGISTER, Cost.WRITE, with_limit(self.register)),
+            Endpoint(
+                methods.CATALOG_REGISTER,
+                Cost.WRITE,
+                with_limit(self.register),
+                self._consul.without_refused_service,
+            ),
             Endpoint(methods.CATALOG_DEREGISTER, Cost.WRITE, with_limit(self.deregister), _of_node),
             Endpoint(
                 methods.CATALOG_LIST_DATACENTERS,
@@ -332,7 +342,7 @@ def catalog(
     """All of `Catalog`, `Health`, `Coordinate`, and the dumps of `Internal`."""
     coordinates = Coordinates(context, gossip, datacenters)
     endpoints = [
-        *Catalog(context, datacenters).endpoints(),
+        *Catalog(context, datacenters, ConsulClients(context, gossip)).endpoints(),
         *HealthEndpoints(context).endpoints(),
         *Gateways(context).endpoints(),
         *Internal(context).endpoints(),

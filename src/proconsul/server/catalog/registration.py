@@ -8,6 +8,7 @@ from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.bounds import REPEATED_BYTES_MAX, excess_in_checks, excess_in_service
 from proconsul.domain.catalog.definitions import multierror
+from proconsul.domain.catalog.port_forms import is_same_service
 from proconsul.domain.catalog.validate import check_service
 from proconsul.domain.mesh.virtual_ips import without_virtual_tags
 from proconsul.server.reads import RequestError, refuse
@@ -30,7 +31,7 @@ def prepared_service(service: c.NodeService, stored: c.NodeService | None = None
     refuse(excess_in_service(service))
     service = service.with_default_port()
     if (problems := check_service(service)) and not (
-        stored and without_virtual_tags(stored).is_same(without_virtual_tags(service))
+        stored and is_same_service(without_virtual_tags(stored), without_virtual_tags(service))
     ):
         raise RequestError(multierror(problems))
     if not service.id and service.service:

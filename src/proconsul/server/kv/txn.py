@@ -251,6 +251,8 @@ def _for_caller(results: Results, ops: Iterable[TxnOp]) -> Results:
             assert isinstance(result, TreeResult)
             key = op.kv.dir_ent.key
             result = TxnResult(kv=result.rows.get(key) or kv.DirEntry(key=key))
+        elif isinstance(result, TxnResult) and result.service:
+            result = TxnResult(service=result.service.with_default_port())
         reduced.append(result)
     return reduced
 

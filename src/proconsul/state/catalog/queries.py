@@ -136,8 +136,8 @@ class CatalogQueries:
             return QueryResult(index or 1, None, missing)
         watched = NODES if by_id else ("node", key)
         index, watch = self._index_and_watch((NODES, SERVICES), watched, ("node-services", key))
-        services = in_order(t.services.get(key, {}))
-        return QueryResult(index, NodeServices(node, {row.id: row for row in services}), watch)
+        services = {row.id: row.with_default_port() for row in in_order(t.services.get(key, {}))}
+        return QueryResult(index, NodeServices(node, services), watch)
 
     # --- one row as it is now, for those who decide on a write
 
@@ -153,7 +153,8 @@ class CatalogQueries:
         """A service of a node, with a watch for only that instance."""
         key = ("instance", go_lower(node), go_lower(service_id))
         index, watch = self._index_and_watch((SERVICES,), key)
-        return QueryResult(index, self.instance(node, service_id), watch)
+        row = self.instance(node, service_id)
+        return QueryResult(index, row and row.with_default_port(), watch)
 
     def count_proxies(self) -> int:
         """The number of sidecars and gateways."""

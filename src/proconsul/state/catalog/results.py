@@ -81,7 +81,7 @@ def node_info(
         node.address,
         node.tagged_addresses,
         node.meta,
-        in_order(services) or None,
+        [row.with_default_port() for row in in_order(services)] or None,
         in_order(checks) or None,
         node.peer_name,
     )
@@ -96,7 +96,7 @@ def instances_of(rows: NodeRows, keys: list[str]) -> list[CheckServiceNode]:
             by_service.setdefault(go_lower(check.service_id), []).append(check)
         for key in missing:
             joined = by_service[""] + by_service[key] if key in by_service else by_service[""]
-            cached[key] = CheckServiceNode(node, services[key], joined or None)
+            cached[key] = CheckServiceNode(node, services[key].with_default_port(), joined or None)
     return [cached[key] for key in keys]
 
 

@@ -102,6 +102,19 @@ async def test_registers_node_services_and_checks_and_removes_strangers() -> Non
         assert [k.check_id for k in first.checks or ()] == ["web-up"]
 
 
+async def test_a_service_keeps_its_refusal_until_the_servers_can_store_it() -> None:
+    agent = _Agent()
+    agent.catalog.errors["web"] = StateError("cannot store Service.Ports")
+    async with agent:
+        agent.state.add_service(_service("web", ports=[c.ServicePort("http", 80)]))
+        await agent.sync.settled()
+        entry = agent.state.service_entries()["web"]
+        assert str(entry.refusal) == "cannot store Service.Ports"
+        agent.catalog.errors.clear()
+        await until(lambda: "web" in agent.catalog.services)
+        assert entry.refusal is None
+
+
 async def test_changes_are_sent_when_they_happen() -> None:
     agent = _Agent()
     async with agent:
