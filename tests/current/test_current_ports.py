@@ -149,19 +149,16 @@ def test_either_program_leads_a_mixed_quorum(agents: Agents) -> None:
     assert_all_works(servers, clients)
 
 
-def test_a_check_fails_while_a_server_is_down_that_might_not_store_the_ports(
-    agents: Agents,
-) -> None:
+def test_the_check_of_consuls_client_arrives_while_its_service_is_refused(agents: Agents) -> None:
     require_ports()
-    ours = acl_ready(agents.server(OURS, "s1", **COMMON))
-    others = [agents.client(current(), name, ours, server=True, **COMMON) for name in ("s2", "s3")]
-    until(lambda: len(voters(ours)) == 3)
-    clients = start_clients(agents, ours)
-    until(lambda: all(ours.get(f"/v1/catalog/service/{client.name}") for client in clients))
-    others[1].stop()
-    until(lambda: ours.members()["s3"] != 1)
-    for client in clients:
-        assert_health_follows(client, ours)
+    server = ready(agents.server(OURS, "s1"))
+    client = ready(agents.client(current(), "theirs", server))
+    check = {"CheckID": "up", "TTL": "1h", "Status": "passing"}
+    for ports in (PORTS, [*PORTS, {"Name": "HTTP", "Port": 81}]):  # We ignore the case of names.
+        client.put(REGISTER, {"Name": client.name, "Ports": ports, "Check": check})
+        until(lambda: server.get(f"/v1/health/service/{client.name}?passing"))
+    assert_health_follows(client, server)
+    assert server.get(f"/v1/catalog/service/{client.name}")[0]["ServicePorts"] == PORTS
 
 
 def test_a_registration_says_that_the_servers_cannot_store_the_ports(agents: Agents) -> None:

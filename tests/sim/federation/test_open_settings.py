@@ -120,3 +120,13 @@ def test_garbled_rules_are_refused_and_stored_ones_keep_working_with_a_finding(
     assert s1.put(path, policy | {"Description": "new"})["Rules"] == rules
     s1.put(path, policy | {"Rules": "# Zo\ufffd\n" + rules.replace("\ufffd", "ü")})
     federation.until(lambda: not _is_reported(s1, "garbled-rules"))
+
+
+@starts_from(one_server)
+def test_the_status_names_a_nomad_server_without_mesh_write(federation: Federation) -> None:
+    s1 = federation["s1"]
+    token = s1.put(
+        "/v1/acl/token", {"TemplatedPolicies": [{"TemplateName": "builtin/nomad-server"}]}
+    )
+    federation.until(lambda: token["AccessorID"] in s1.try_run("federation status").output)
+    assert "acl policy create -name nomad-mesh" in s1.try_run("federation status").output

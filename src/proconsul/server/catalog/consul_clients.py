@@ -79,6 +79,9 @@ class ConsulClients:
         is_readable = all(release.has(Capability.DEFAULT_PORTS) for release in ours)
         if servers.has(Capability.OWN_KINDS) or not is_readable:
             return request
+        stored = self._context.store.catalog.instance(request.node, service.id)
+        if stored and stored.with_default_port().port != service.port:
+            return request  # Consul's state machine would ignore a change of `Default` alone.
         return replace(request, service=in_consuls_form(service))
 
     def for_comparison(

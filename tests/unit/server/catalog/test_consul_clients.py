@@ -67,13 +67,15 @@ async def test_a_failing_check_is_written_even_if_its_service_is_refused(
 async def test_the_log_has_consuls_form_only_for_its_agent_and_without_a_release_that_misreads_it(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def stored_port(node: str) -> int:
-        await call(server, "Catalog.Register", node=node, service=THEIRS)
+    async def stored_port(node: str, service: c.NodeService = THEIRS) -> int:
+        await call(server, "Catalog.Register", node=node, service=service)
         return server.store.catalog.instance(node, "web").port
 
     assert await stored_port("n1") == 80
     server.context.replicas.joining = consul("2.0.4")
     assert (await stored_port("n1"), await stored_port("n2")) == (0, 80)
+    moved = replace(THEIRS, ports=[replace(ADMIN, default=True), replace(HTTP, default=False)])
+    assert [await stored_port("n1", each) for each in (moved, moved, THEIRS)] == [90, 0, 80]
     servers = server.context.raft_servers()
     older = [
         row._replace(release=BASELINE) if row.release is THIS_BUILD else row
