@@ -105,7 +105,12 @@ def assert_equal_replicas(ours: AgentProcess, theirs: AgentProcess) -> tuple[byt
 
 
 def _values(data: bytes) -> list[Any]:
-    return list(msgpack.Unpacker(io.BytesIO(data), raw=True, strict_map_key=False))
+    def as_map(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
+        # The services of a bound API gateway have structs as keys.
+        return {key[b"Name"] if isinstance(key, dict) else key: value for key, value in pairs}
+
+    stream = io.BytesIO(data)
+    return list(msgpack.Unpacker(stream, raw=True, strict_map_key=False, object_pairs_hook=as_map))
 
 
 def rows_of(state: bytes) -> set[str]:

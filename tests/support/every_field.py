@@ -40,7 +40,11 @@ _ALWAYS = {
     r"raw_.*(time|_at|not_after|not_before)$": raw_bytes(encode_time(2 * 10**18)),
     f"({'|'.join(BYTE_FIELDS)})$": raw_bytes(b"bytes"),
     r"(^|\.)(config|arguments)$": {"protocol": "http"},
+    "provider_instance$": {"InstanceName": "x", "CertificateName": "x"},
+    "template_name$": "builtin/service",
 }
+_NOT_COMPARED = r"SYSTEM_METADATA|REGISTER\.Locality|bound-api-gateway\.Hash"
+"""Only our snapshot has a guard, Consul saves no node's locality, and it computes the hash anew."""
 
 
 class Sample(NamedTuple):
@@ -69,7 +73,7 @@ _SAMPLES = (
     Sample(M.ACL_ROLE_SET),
     Sample(M.ACL_AUTH_METHOD_SET),
     Sample(M.ACL_BINDING_RULE_SET),
-    Sample(M.ACL_TOKEN_SET, omitted="cas$|from_replication"),
+    Sample(M.ACL_TOKEN_SET, omitted=r"cas$|from_replication|tokens\.type$"),
     Sample(M.CONNECT_CA, {"^op$": "set-roots-config", "^index$": 0, r"^config$": None}, r"^\.index|config\.modify"),
     Sample(M.CONNECT_CA, {"^op$": "set-provider-state"}),
     Sample(M.FEDERATION_STATE, {"^op$": "upsert", "sidecar_service": {"Name": "x"}}),
@@ -115,7 +119,10 @@ def _request(sample: Sample) -> Any:
 def commands() -> list[bytes]:
     """Returns the log entries, without guards. They begin at `FIRST_INDEX`."""
     flags = {"virtual-ips": "true", "intention-format": "config-entry"}
-    rows = (SystemMetadataRequest(op="upsert", entry=SystemMetadataEntry(*flag)) for flag in flags.items())
+    rows = (
+        SystemMetadataRequest(op="upsert", entry=SystemMetadataEntry(*flag))
+        for flag in flags.items()
+    )
     return [
         *(encode_command(M.SYSTEM_METADATA, row) for row in rows),
         *(encode_command(sample.command, _request(sample)) for sample in _SAMPLES),
@@ -147,7 +154,9 @@ def leaves(state: bytes) -> set[Leaf]:
     for record in records:
         if record[0] == M.CONFIG_ENTRY:
             _, kind, body = open_request(record[1:])
-            found.update(_leaves(kind, decode(body, c.ENTRY_TYPES[kind]), c.ENTRY_TYPES[kind].NEEDS))
+            found.update(
+                _leaves(kind, decode(body, c.ENTRY_TYPES[kind]), c.ENTRY_TYPES[kind].NEEDS)
+            )
         elif type_ := _row_type(record[0]):
             found.update(_leaves(M(record[0]).name, decode(record[1:], type_), Capability.NONE))
     return found
@@ -178,11 +187,15 @@ def _leaves(path: str, value: Any, needs: Capability) -> Iterator[Leaf]:
 
 def miscredited(release: Release, ours: bytes, theirs: bytes) -> dict[str, list[str]]:
     """Compares our snapshot with what a Consul has made of the same rows."""
-    sent = leaves(ours)
-    kept = leaves(theirs)
+    sent, kept = (
+        {leaf for leaf in leaves(state) if not re.match(_NOT_COMPARED, leaf.path)}
+        for state in (ours, theirs)
+    )
     found = {
         "credited, but lost": {leaf.path for leaf in sent - kept if release.has(leaf.needs)},
-        "kept, but not credited": {leaf.path for leaf in sent & kept if not release.has(leaf.needs)},
+        "kept, but not credited": {
+            leaf.path for leaf in sent & kept if not release.has(leaf.needs)
+        },
         "only in Consul": {leaf.path for leaf in kept - sent},
     }
     return {problem: sorted(paths) for problem, paths in found.items() if paths}
@@ -191,8 +204,8 @@ def miscredited(release: Release, ours: bytes, theirs: bytes) -> dict[str, list[
 def assert_credited(release: Release, by_log: bytes, by_snapshot: bytes) -> None:
     """Checks Consul's snapshots after it has applied `commands`, and after it has restored ours."""
     ours = b"".join(applied(commands()).snapshot(release))
-    assert miscredited(release, ours, by_log) == {}
-    assert miscredited(release, ours, by_snapshot) == {}
+    assert not (found := miscredited(release, ours, by_log)), found
+    assert not (found := miscredited(release, ours, by_snapshot)), found
 
 
 def as_saved_for(release: Release, state: bytes) -> bytes:

@@ -8,14 +8,12 @@ _OUTLIERS = {
     "BaseEjectionTime": "8s",
 }  # fmt: skip
 _LIMITS = {"MaxConnections": 1, "MaxPendingRequests": 2, "MaxConcurrentRequests": 3}
-_CHECKED = _LIMITS | {"PassiveHealthCheck": _OUTLIERS}
 _SDS = {"ClusterName": "sds", "CertResource": "shop"}
 _RESPONSE = {"Headers": [{"Set": {"x-from": "edge"}}]}
 _FILTERS = {
     "RetryFilter": {"NumRetries": 2, "RetryOn": ["reset"], "RetryOnStatusCodes": [503],
                     "RetryOnConnectFailure": True},
     "TimeoutFilter": {"RequestTimeout": 5 * 10**9, "IdleTimeout": 6 * 10**9},
-    "ExtAuthz": {"Enabled": True},
 }  # fmt: skip
 _NORMALIZATION = {
     "InsecureDisablePathNormalization": True, "MergeSlashes": True,
@@ -31,7 +29,7 @@ CERTIFICATE: dict[str, Any] = {
 }  # fmt: skip
 ENTRIES: tuple[dict[str, Any], ...] = (
     {"Kind": "service-defaults", "Name": "api", "Protocol": "http", "MaxRequestHeadersKB": 70,
-     "UpstreamConfig": {"Defaults": {"Limits": _CHECKED, "PassiveHealthCheck": _OUTLIERS}}},
+     "UpstreamConfig": {"Defaults": {"Limits": _LIMITS, "PassiveHealthCheck": _OUTLIERS}}},
     INTENTIONS,
     CERTIFICATE,
     {"Kind": "service-router", "Name": "api",
@@ -42,7 +40,7 @@ ENTRIES: tuple[dict[str, Any], ...] = (
      "JSONWebKeySet": {"Remote": {"URI": "https://login.example/keys", "UseSNI": True}}},
     {"Kind": "terminating-gateway", "Name": "exit",
      "Services": [{"Name": "billing", "DisableAutoHostRewrite": True}]},
-    {"Kind": "api-gateway", "Name": "edge", "Defaults": _CHECKED, "ExtAuthz": {"Enabled": True},
+    {"Kind": "api-gateway", "Name": "edge", "Defaults": _LIMITS,
      "TLS": {"Enabled": True, "SDS": _SDS, "TLSMinVersion": "TLSv1_2", "TLSMaxVersion": "TLSv1_3"},
      "Listeners": [
          {"Name": "web", "Port": 443, "Protocol": "http", "MaxRequestHeadersKB": 70,
@@ -51,9 +49,9 @@ ENTRIES: tuple[dict[str, Any], ...] = (
      ]},
     {"Kind": "http-route", "Name": "shop", "Parents": [{"Name": "edge", "SectionName": "web"}],
      "Rules": [{"Filters": _FILTERS, "ResponseFilters": _RESPONSE,
-                "Services": [{"Name": "api", "ResponseFilters": _RESPONSE, "Limits": _CHECKED}]}]},
+                "Services": [{"Name": "api", "ResponseFilters": _RESPONSE, "Limits": _LIMITS}]}]},
     {"Kind": "tcp-route", "Name": "db", "Parents": [{"Name": "edge", "SectionName": "raw"}],
-     "Services": [{"Name": "db", "Limits": _CHECKED}]},
+     "Services": [{"Name": "db", "Limits": _LIMITS}]},
 )  # fmt: skip
 
 _TEMPLATED = [{"TemplateName": "builtin/service", "TemplateVariables": {"Name": "api"}}]
@@ -63,7 +61,12 @@ OwuDSfXb1kutdHd/KNhg11RyyzqWDoyWbaI/cZyCLZ8DAzGs8rVO1zg1zQ==
 -----END PUBLIC KEY-----
 """
 _PORTS = [{"Name": "http", "Port": 80, "Default": True}, {"Name": "admin", "Port": 81}]
-_SESSION_CHECK = {"CheckID": "held", "Type": "session", "Status": "critical", "Definition": {"SessionName": "job"}}
+_SESSION_CHECK = {
+    "CheckID": "held",
+    "Type": "session",
+    "Status": "critical",
+    "Definition": {"SessionName": "job"},
+}
 WRITES: tuple[tuple[str, dict[str, Any]], ...] = (
     *(("/v1/config", entry) for entry in ENTRIES),
     ("/v1/acl/role", {"Name": "templated", "TemplatedPolicies": _TEMPLATED}),

@@ -140,6 +140,11 @@ class ExtAuthzSwitch(GoStruct, frozen=True, gc=False):
             yield "ExtAuthz.Enabled is required: set it to true or false"
 
 
+type LaterExtAuthz = Annotated[
+    Later[ExtAuthzSwitch], Capability.MESH_SCHEMA_2_1, Capability.BEYOND_CONSUL_2_0
+]
+
+
 class APIGatewayPolicy(GoStruct, frozen=True, gc=False):
     """What a listener demands of the requests to all of its routes."""
 
@@ -222,7 +227,7 @@ class APIGatewayConfigEntry(ControlledEntry, frozen=True, gc=False):
     tls: Annotated[Later[GatewayTLSConfig], Capability.MESH_SCHEMA_2_1, Tag.BY_VALUE] = UNSET
     listeners: Annotated[list[APIGatewayListener] | None, Tag.KEEP_EMPTY] = None
     defaults: BackendLimits = UNSET
-    ext_authz: Annotated[Later[ExtAuthzSwitch], Capability.MESH_SCHEMA_2_1] = UNSET
+    ext_authz: LaterExtAuthz = UNSET
 
     @property
     def has_later_protocol(self) -> bool:

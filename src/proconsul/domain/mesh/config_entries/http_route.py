@@ -12,7 +12,7 @@ from proconsul.domain.codec.json_view import View
 from proconsul.domain.fields import Later, Tag, ToJson
 from proconsul.domain.mesh.config_entries.api_gateway import (
     API_GATEWAY,
-    ExtAuthzSwitch,
+    LaterExtAuthz,
     parent_problems,
 )
 from proconsul.domain.mesh.config_entries.headers import HTTPHeaderModifiers
@@ -107,7 +107,7 @@ class HTTPFilters(GoStruct, frozen=True, gc=False):
     jwt: Annotated[
         Later[IntentionJWTRequirement], Capability.SCHEMA_1_22, Capability.BEYOND_CONSUL_2_0
     ] = field(default=UNSET, name="JWT")
-    ext_authz: Annotated[Later[ExtAuthzSwitch], Capability.MESH_SCHEMA_2_1] = UNSET
+    ext_authz: LaterExtAuthz = UNSET
 
 
 class HTTPResponseFilters(GoStruct, frozen=True, gc=False):

@@ -87,7 +87,10 @@ class UpstreamLimits(GoStruct, frozen=True, gc=False):
     max_pending_requests: Int64 | None = None
     max_concurrent_requests: Int64 | None = None
     passive_health_check: Annotated[
-        Later[PassiveHealthCheck], Capability.MESH_SCHEMA_2_1, Tag.DROPPABLE
+        Later[PassiveHealthCheck],
+        Capability.MESH_SCHEMA_2_1,
+        Capability.BEYOND_CONSUL_2_0,
+        Tag.DROPPABLE,
     ] = UNSET
 
     def problems(self) -> Iterator[str]:
