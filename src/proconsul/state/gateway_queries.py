@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.mesh.config_entries.kinds import (
     INGRESS_GATEWAY,
@@ -9,6 +11,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
     WILDCARD,
     ProxyConfigEntry,
     ServiceConfigEntry,
+    TerminatingGatewayConfigEntry,
 )
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.domain.mesh.gateways import GatewayService
@@ -76,7 +79,20 @@ class GatewayQueries:
         if uses_entries:
             index = max(index, entries.index)
             watch = watch.merged(entries.watch)
-        return QueryResult(index, rows, watch)
+        return QueryResult(index, self._with_host_rewrite(gateway, rows), watch)
+
+    def _with_host_rewrite(self, gateway: str, rows: list[GatewayService]) -> list[GatewayService]:
+        """Sets `auto_host_rewrite`. It needs no watch, since a change of the entry renews the rows."""
+        entry = self._entries.of_type(TerminatingGatewayConfigEntry, gateway).value
+        links = {go_lower(link.name): link for link in (entry and entry.services) or ()}
+
+        def completed(row: GatewayService) -> GatewayService:
+            link = links.get(go_lower(row.service.name)) or links.get(WILDCARD)
+            if row.gateway_kind == INGRESS_GATEWAY or not link or link.disable_auto_host_rewrite:
+                return row
+            return replace(row, auto_host_rewrite=True)
+
+        return list(map(completed, rows))
 
     def _protocol(self, service: str) -> QueryResult[str]:
         """Returns a service's protocol, according to its own defaults and those of all proxies."""

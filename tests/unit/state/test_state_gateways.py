@@ -84,6 +84,24 @@ def test_wildcards_lead_to_what_is_there_and_to_what_comes() -> None:
     assert w.behind("exit")["old:0"][1], "a wildcard takes over what was named, as in Consul"
 
 
+def test_responses_say_for_which_services_a_terminating_gateway_rewrites_the_host() -> None:
+    """A gateway on an agent of Consul 2.0.4 reads only this field, and not the entry."""
+    w = World()
+    for name in ("web", "old"):
+        w.register(name)
+    keeps = {"DisableAutoHostRewrite": True}
+    for wildcard, named, rewritten in (
+        ({}, {}, ["old", "web"]),
+        ({}, keeps, ["web"]),
+        (keeps, {}, ["old"]),
+    ):
+        w.entry(EXIT | {"Services": [{"Name": "*"} | wildcard, {"Name": "old"} | named]})
+        index, rows, _ = w.fsm.store.gateways.services_of("exit")
+        assert [row.service.name for row in rows if row.auto_host_rewrite] == rewritten
+        assert index == w.index
+    assert b"\xafAutoHostRewrite" not in b"".join(w.fsm.snapshot())
+
+
 def test_wildcards_of_listeners_hide_other_protocols() -> None:
     w = World()
     w.register("web", connect=NATIVE)

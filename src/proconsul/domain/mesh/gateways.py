@@ -39,6 +39,8 @@ class GatewayService(GoStruct, frozen=True, gc=False):
     """`service` if it has instances, `destination` if `service-defaults` define it."""
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
+    auto_host_rewrite: Annotated[bool | UnsetType, Capability.HOST_REWRITE_OPT_OUT] = UNSET
+    """Only responses have it. Without it, a terminating gateway of today's Consul keeps the `Host`."""
 
     @override
     def is_same(self, other: GatewayService) -> bool:
