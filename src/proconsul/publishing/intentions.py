@@ -16,7 +16,12 @@ from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.http_route import HTTPMatch
 from proconsul.domain.mesh.destination_names import scope_of
-from proconsul.domain.mesh.edge.binding import RouteEntry, backends_of, gateways_of
+from proconsul.domain.mesh.edge.binding import (
+    RouteEntry,
+    backends_of,
+    gateways_of,
+    with_served_weights,
+)
 from proconsul.domain.mesh.edge.paths import PathSet, normalize_path, path_sets
 from proconsul.domain.mesh.edge.published import is_published
 from proconsul.publishing.backends import SiteBackend, targets_of
@@ -130,7 +135,8 @@ def _sent_paths(stored: StoredEntries) -> Iterator[tuple[RouteEntry, str, PathSe
     for tcp_route in stored.all(kinds.TCPRouteConfigEntry):
         if EDGE_SERVICE in gateways_of(tcp_route):
             yield from ((tcp_route, name, ALL_PATHS) for name in backends_of(tcp_route))
-    rules = ((entry, rule) for entry in edge_routes(stored) for rule in entry.rules or ())
+    served = map(with_served_weights, edge_routes(stored))
+    rules = ((entry, rule) for entry in served for rule in entry.rules or ())
     for entry, rule in rules:
         for backend in (row for row in rule.services or () if row.weight):
             rewrite = backend.filters.url_rewrite or rule.filters.url_rewrite

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.http_route import HTTP_ROUTE, HTTPRouteConfigEntry
 from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
-from proconsul.domain.mesh.edge.binding import backends_of
+from proconsul.domain.mesh.edge.binding import backends_of, with_served_weights
 from proconsul.domain.mesh.edge.routers import RouterConditions, RouterConflict, find_conflicts
 from proconsul.server.reads import RequestError
 
@@ -61,4 +61,4 @@ def _conflicts(route: HTTPRouteConfigEntry, entries: _Entries) -> list[RouterCon
             router := entries.get(entry_key(c.SERVICE_ROUTER, name)), c.ServiceRouterConfigEntry
         )
     }
-    return list(find_conflicts(route, routers))
+    return list(find_conflicts(with_served_weights(route), routers))

@@ -1,13 +1,15 @@
 """Which routes a listener serves, and what the leader stores about that (docs/design/calls.md)."""
 
+from typing import Any
 from unittest import mock
 
 import pytest
 
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener
+from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.edge import status_planner
-from proconsul.domain.mesh.edge.binding import check_route, shared_hostnames
+from proconsul.domain.mesh.edge.binding import Referents, check_route, shared_hostnames
 from tests.support.edge_entries import (
     NEEDS_JWT,
     EdgeState,
@@ -49,6 +51,23 @@ def _bound(state: EdgeState) -> dict[str, list[str]]:
 def test_hostnames_intersect(accepted: str, routed: list[str], shared: tuple[str, ...]) -> None:
     route = c.HTTPRouteConfigEntry(hostnames=routed)
     assert shared_hostnames(APIGatewayListener(hostname=accepted, protocol="http"), route) == shared
+
+
+@pytest.mark.parametrize(
+    ("stored", "served"), [([0], [1]), ([5], [5]), ([2, 0], [2, 0]), ([0, 0], [0, 0])]
+)
+def test_a_backend_that_consul_stored_with_weight_0_is_served_only_if_it_is_alone(
+    stored: list[int], served: list[int]
+) -> None:
+    services = [{"Name": "web", "Weight": weight} for weight in stored]
+    route: Any = from_map(http_route("r", rule() | {"Services": services}))
+    checked: Any = check_route(route, Referents({"web": "http"})).entry
+    assert [service.weight for service in checked.rules[0].services] == served
+
+    state = _settled(gateway())
+    state.commit(c.UPSERT, route)
+    state.settle()
+    assert state.find(c.HTTP_ROUTE, "r").rules == route.rules
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,11 @@ from proconsul.domain.mesh.config_entries.api_gateway import (
     APIGatewayListener,
 )
 from proconsul.domain.mesh.config_entries.certificates import INLINE_CERTIFICATE
-from proconsul.domain.mesh.config_entries.http_route import HTTP_ROUTE, HTTPRouteConfigEntry
+from proconsul.domain.mesh.config_entries.http_route import (
+    HTTP_ROUTE,
+    HTTPRouteConfigEntry,
+    HTTPRouteRule,
+)
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     provider_names,
 )
@@ -50,6 +54,7 @@ class CheckedRoute:
     """A route, and what is wrong with it on any gateway."""
 
     entry: RouteEntry
+    """It has the weights by which requests are served, so it is not for writing back."""
     problem: str | None
     """Why a write of the entry would be refused. Only Consul can have stored such an entry."""
     invalid_backends: frozenset[str]
@@ -175,6 +180,8 @@ def bind_checked(
 def check_route(route: RouteEntry, referents: Referents) -> CheckedRoute:
     """Validates a route and resolves its references to backends and JWT providers."""
     protocols = BACKEND_PROTOCOLS[route.KIND]
+    if isinstance(route, HTTPRouteConfigEntry):
+        route = with_served_weights(route)
     return CheckedRoute(
         entry=route,
         problem=next(route.problems(), None),
@@ -186,6 +193,22 @@ def check_route(route: RouteEntry, referents: Referents) -> CheckedRoute:
         if isinstance(route, HTTPRouteConfigEntry)
         else (),
     )
+
+
+def with_served_weights(route: HTTPRouteConfigEntry) -> HTTPRouteConfigEntry:
+    """Returns the route in which a rule's only backend has a positive weight.
+
+    Consul 2.0.4 stores an omitted weight as 0. It sends all requests to such a backend if it is alone, and
+    none if there are several.
+    """
+
+    def served(rule: HTTPRouteRule) -> HTTPRouteRule:
+        if not rule.services or len(rule.services) > 1 or rule.services[0].weight:
+            return rule
+        return replace(rule, services=[replace(rule.services[0], weight=1)])
+
+    rules = route.rules and list(map(served, route.rules))
+    return route if rules == route.rules else replace(route, rules=rules)
 
 
 def backends_of(route: RouteEntry) -> set[str]:
