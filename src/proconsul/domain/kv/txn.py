@@ -1,8 +1,10 @@
 """Transactions (`agent/structs/txn.go`). Each operation has exactly one of its fields set."""
 
+from collections.abc import Iterator
+
 from msgspec import Raw
 
-from proconsul.domain.base import NIL, GoStruct, Int64
+from proconsul.domain.base import NIL, GoStruct, Int64, is_nil
 from proconsul.domain.catalog.types import HealthCheck, Node, NodeService
 from proconsul.domain.kv.session import Session
 from proconsul.domain.kv.types import DirEntry
@@ -10,6 +12,10 @@ from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 
 TXN_OPS_MAX = 128
 _KV_WRITES = frozenset({"set", "delete", "delete-cas", "delete-tree", "cas", "lock", "unlock"})
+_KV_VERBS = _KV_WRITES | {
+    "get", "get-or-empty", "get-tree", "check-session", "check-index", "check-not-exists",
+}  # fmt: skip
+_CATALOG_VERBS = frozenset({"get", "set", "cas", "delete", "delete-cas"})
 
 
 class TxnKVOp(GoStruct, frozen=True, gc=False):
@@ -57,6 +63,25 @@ def writes(op: TxnOp) -> bool:
         return op.kv.verb in _KV_WRITES
     part = op.node or op.service or op.check
     return part is None or part.verb != "get"
+
+
+def verb_problems(op: TxnOp) -> Iterator[str]:
+    """Yields an error for an empty operation, and for each unknown verb.
+
+    Such an operation must not reach the log. Consul 2.0.4 takes it for one of a later release, and stops.
+    """
+    parts = (
+        ("KV", op.kv, _KV_VERBS),
+        ("Node", op.node, _CATALOG_VERBS),
+        ("Service", op.service, _CATALOG_VERBS),
+        ("Check", op.check, _CATALOG_VERBS),
+        ("Session", op.session, {"delete"}),
+    )
+    if is_nil(op.intention) and not any(part for _, part, _ in parts):
+        yield "no operation specified"
+    for name, part, verbs in parts:
+        if part and part.verb not in verbs:
+            yield f'unknown {name} verb "{part.verb}"'
 
 
 class TxnRequest(WriteRequest, frozen=True, gc=False):

@@ -23,7 +23,7 @@ from proconsul.domain.catalog.validate import free_form_problem, is_uuid
 from proconsul.domain.federation.states import FederationStateRequest
 from proconsul.domain.kv.session import SessionRequest
 from proconsul.domain.kv.sharing import KeyCopyRequest
-from proconsul.domain.kv.txn import TxnOp, TxnRequest
+from proconsul.domain.kv.txn import TxnOp, TxnRequest, verb_problems
 from proconsul.domain.kv.types import KVSRequest, TombstoneRequest
 from proconsul.domain.log.batch import BATCHED_TYPES, BatchPart
 from proconsul.domain.log.loose_fields import check_loose_fields
@@ -199,7 +199,7 @@ def _check_for_consul(request: object) -> None:
             if problem := free_form_problem(config, "Config", nulls=False):
                 raise WireError(problem.reason)
         case ServiceConfigEntry() | IngressGatewayConfigEntry():
-            _check_passive_health(request)
+            _check_32_bits(request)
         case IntentionRequest(
             op="create" | "update" | "upsert", mutation=IntentionMutation(value=None)
         ):
@@ -231,18 +231,22 @@ def _check_for_consul(request: object) -> None:
             pass
 
 
-def _check_passive_health(value: object) -> None:
+def _check_32_bits(value: object) -> None:
     """Consul has 32 bits for these numbers. Our type is wider, because earlier logs may have larger ones."""
+    if isinstance(value, ServiceConfigEntry) and (value.max_request_headers_kb or 0) >> 32:
+        raise WireError("MaxRequestHeadersKB must be between 0 and 4294967295")
     if isinstance(value, PassiveHealthCheck):
         numbers = (value.max_failures, value.enforcing_consecutive_5xx, value.max_ejection_percent)
         if any((number or 0) >> 32 for number in numbers):
             raise WireError("PassiveHealthCheck: a number is larger than 4294967295")
     elif isinstance(value, GoStruct | list):
         for item in value if isinstance(value, list) else astuple(value):
-            _check_passive_health(item)
+            _check_32_bits(item)
 
 
 def _check_operation(op: TxnOp) -> None:
+    for problem in verb_problems(op):
+        raise WireError(problem)
     if not is_nil(op.intention):
         check_command(MessageType.INTENTION, bytes(op.intention))
     if op.node is not None:

@@ -10,8 +10,10 @@ from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.validate import check_service
 from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.requirements import guarded_requirements, requirements
 from proconsul.rpc import methods
@@ -184,3 +186,14 @@ async def test_an_instance_from_before_a_stricter_rule_can_still_turn_critical()
     assert found.nodes[0].is_critical
     with pytest.raises(ProconsulError, match="Port or SocketPath"):
         server.handle(methods.CATALOG_REGISTER, replace(request, node="n2"))
+
+
+def test_a_limit_for_headers_that_would_stop_consul_never_reaches_the_log() -> None:
+    def check(limit: int) -> None:
+        entry = from_map({"Kind": "service-defaults", "Name": "web", "MaxRequestHeadersKB": limit})
+        check_command(MessageType.CONFIG_ENTRY, ConfigEntryRequest("upsert", "", entry).to_wire())
+
+    check(2**32 - 1)
+    for limit in (2**32, -1):
+        with pytest.raises(ProconsulError, match="MaxRequestHeadersKB must be between 0 and"):
+            check(limit)

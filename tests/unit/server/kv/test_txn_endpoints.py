@@ -7,14 +7,17 @@ import pytest
 from msgspec import Raw
 
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
+from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
 from proconsul.domain.kv import session as s
 from proconsul.domain.kv import txn
 from proconsul.domain.kv import types as kv
+from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.server.reads import RequestError
+from proconsul.util.errors import WireError
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import ServerInMemory, only_ok
 from tests.support.trees import in_words_of_1_8
@@ -38,6 +41,24 @@ def service_op(node: str, name: str, verb: str = "set", **fields: Any) -> txn.Tx
 
 def check_op(verb: str = "set", **fields: Any) -> txn.TxnOp:
     return txn.TxnOp(check=txn.TxnCheckOp(verb, c.HealthCheck(**fields)))
+
+
+@pytest.mark.parametrize(
+    "unknown",
+    [
+        txn.TxnOp(),
+        txn.TxnOp(kv=txn.TxnKVOp("put", kv.DirEntry(key="a"))),
+        node_op("n", "put"),
+        service_op("n", "web", "put"),
+        check_op("put", node="n", name="ping"),
+        txn.TxnOp(session=txn.TxnSessionOp("put")),
+    ],
+)
+def test_an_unknown_operation_never_reaches_the_log(unknown: txn.TxnOp) -> None:
+    """Consul 2.0.4 would stop at the entry, and again after each restart."""
+    request = txn.TxnRequest(ops=[node_op("n"), unknown])
+    with pytest.raises(WireError, match=r'no operation specified|unknown \w+ verb "put"'):
+        check_command(MessageType.TXN, encode(request))
 
 
 def test_a_catalog_operation_gets_the_defaults_of_a_registration() -> None:
