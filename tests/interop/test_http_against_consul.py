@@ -111,7 +111,7 @@ METHODS_TO_TRY = (
     ("PUT", "/v1/agent/service/maintenance/a"), ("PUT", "/v1/agent/maintenance"),
     ("PUT", "/v1/agent/maintenance?enable=q"), ("PUT", "/v1/catalog/register"),
     ("PUT", "/v1/agent/check/update/x"), ("PUT", "/v1/agent/service/register"),
-    ("PUT", "/v1/agent/check/register"), ("PUT", "/v1//kv"),
+    ("PUT", "/v1/agent/check/register"),
 )  # fmt: skip
 
 BODIES = (

@@ -39,9 +39,10 @@ pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS), pytest.mark.ni
 
 type Pair = dict[str, AgentProcess]
 UNCHANGED = ([("a", 0, b"old")], [])
+_REDIRECTS = {301, 307}
+"""Consul has the first or the second, depending on its age. We have 307 for writes."""
 _MALFORMED = {0, 400, 417, 501, 505}
 """Either fault of a request may be found first. In HTTP/2, Go resets the stream instead of responding."""
-_RESET = [{"KV": {"Verb": "delete-tree"}}, {"KV": {"Verb": "set", "Key": "a", "Value": "b2xk"}}]
 
 
 @pytest.fixture(scope="module")
@@ -70,6 +71,12 @@ def _seeds(count: int) -> Iterator[int]:
         seed += 1
 
 
+def _reset(agent: AgentProcess) -> None:
+    """It uses no transaction, in which Consul 2.0.4 refuses to delete the tree of the empty prefix."""
+    assert agent.request("DELETE", "/v1/kv/?recurse")[0] == 200
+    agent.put("/v1/kv/a", b"old")
+
+
 def _effect(agent: AgentProcess, request: RawRequest) -> tuple[int, Any]:
     """Returns the status and the stored state, and then restores the state."""
     status = send(agent.address, request, reuse=agent.ours)
@@ -77,7 +84,7 @@ def _effect(agent: AgentProcess, request: RawRequest) -> tuple[int, Any]:
     keys = [(row["Key"], row["Flags"], base64.b64decode(row["Value"] or "")) for row in rows]
     services = [(row["Tags"], row["Port"]) for row in agent.get("/v1/agent/services").values()]
     if keys != UNCHANGED[0]:
-        agent.put("/v1/txn", _RESET)
+        _reset(agent)
     if services:
         agent.put("/v1/agent/service/deregister/web")
     return status, (keys, services)
@@ -93,19 +100,28 @@ def _compare(request: RawRequest, pair: Pair) -> str:
     real = _effect(pair["real"], request)
     if (status, state) == real:
         return f"equal {status}"
+    if {status, real[0]} == _REDIRECTS and state == real[1]:
+        return "a redirect"
     if is_refused and real[1] == UNCHANGED and {status, real[0]} <= _MALFORMED:
         return "malformed for both"
     path, _, query = request.target.partition(b"?")
     refusals = {
         "too large without a length": len(request.body) > 512 << 10 and status == 413,
         "space in a path of HTTP/2": b" " in path and status == 400,
+        "URL as a path of HTTP/2": request.version == b"HTTP/2"
+        and not path.startswith(b"/")
+        and status == 400,
         "semicolon, as since Go 1.17": b";" in query and pair["real"].command == THEIRS,
         "HEAD with a body, as since Go 1.20": request.method == b"HEAD"
         and pair["real"].command == THEIRS,
     }
     if is_refused and any(refusals.values()):
         return next(rule for rule, applies in refusals.items() if applies)
-    if real[0] == 301 and re.search(rb"/kv/.*(//|\.\.)", path) and state[0].count(UNCHANGED[0][0]):
+    if (
+        real[0] in _REDIRECTS
+        and re.search(rb"/kv/.*(//|\.\.)", path)
+        and state[0].count(UNCHANGED[0][0])
+    ):
         return "// or .. in a key"
     if request.method == b"DELETE" and re.search(rb"%(0.|C2)", path) and state == UNCHANGED:
         return "deletion of an unprintable name"
@@ -116,7 +132,7 @@ def test_raw_requests_get_the_same_status_and_store_the_same(pair: Pair) -> None
     rules = Counter[str]()
     failures = []
     for agent in pair.values():
-        agent.put("/v1/txn", _RESET)
+        _reset(agent)
     for seed in _seeds(1000):
         request = generate(Random(seed))
         try:

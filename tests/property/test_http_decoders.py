@@ -36,7 +36,7 @@ async def test_any_target_is_served(tail: bytes, method: str) -> None:
     api = build_api(FakeAgent(), runtime_config())
     response = api(Request(method, b"/v1/kv/" + tail, ("127.0.0.1", 1)))
     response = response if isinstance(response, Response) else await response
-    assert response.status in {200, 301, 400, 404, 500}
+    assert response.status in {200, 301, 307, 400, 404, 500}
     assert b"\n" not in response.head.replace(b"\r\n", b"")
 
 

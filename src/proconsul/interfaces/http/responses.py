@@ -109,14 +109,21 @@ def cache_key(req: ApiRequest) -> object:
 
 
 def redirect(path: str, query: bytes, request: Request) -> Response:
-    """Returns a 301 to another path of this agent, in the form of Go's ServeMux."""
+    """Returns a redirect to another path of this agent, in the form of Go's ServeMux.
+
+    A write gets 307, as from today's Consul. After a 301, Go's client would send a GET and report success.
+    """
     location = quote(path.encode("utf-8", "surrogateescape"), safe="/$&+,:;=@!'()*~")
     if query:
         location += "?" + query.decode("latin-1")
     head = f"Location: {location}\r\n".encode("latin-1")
-    if request.method in {"GET", "HEAD"}:
-        head += b"Content-Type: text/html; charset=utf-8\r\n"
-        if request.method == "GET":
-            body = f'<a href="{escape(location)}">Moved Permanently</a>.\n\n'
-            return Response(301, body.encode("latin-1"), head)
-    return Response(301, b"", head)
+    if request.method not in {"GET", "HEAD"}:
+        return Response(307, b"", head)
+    body = (
+        f'<a href="{escape(location)}">Moved Permanently</a>.\n\n'
+        if request.method == "GET"
+        else ""
+    )
+    return Response(
+        301, body.encode("latin-1"), head + b"Content-Type: text/html; charset=utf-8\r\n"
+    )

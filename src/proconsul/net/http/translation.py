@@ -14,7 +14,7 @@ from proconsul.net.http.syntax import BadRequestError
 _PSEUDO = {
     b":method": re.compile(syntax.TOKEN),
     b":scheme": re.compile(rb"https?"),
-    b":path": re.compile(syntax.TARGET),
+    b":path": re.compile(rb"\*|(?=/)" + syntax.TARGET),
     b":authority": re.compile(syntax.FIELD_VALUE),
 }
 _NAME = re.compile(syntax.TOKEN)

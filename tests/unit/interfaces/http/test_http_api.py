@@ -172,6 +172,12 @@ def test_redirects_of_unclean_paths(target: str, location: str) -> None:
     assert f'<a href="{location}">Moved Permanently</a>.\n\n'.encode() == response.body
 
 
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+async def test_the_redirect_of_a_write_keeps_its_method(method: str) -> None:
+    response = await send_request(make()[0], method, "//v1/kv/x")
+    assert (response.status, response.head) == (307, b"Location: /v1/kv/x\r\n")
+
+
 @pytest.mark.parametrize("key", ["a/../b", "..%2Fa", "a%2F%2E%2E", "..%252Fa", "%20a", "a%20"])
 async def test_a_misleading_key_cannot_be_written_but_can_be_read_and_deleted(key: str) -> None:
     """Consul #22850"""

@@ -123,6 +123,7 @@ async def test_a_reset_cancels_its_request_and_drops_an_unfinished_write(serve: 
         (b"/a", [(b"transfer-encoding", b"chunked")]),
         (b"/a", [(b"Content-Length", b"5")]),
         (b"/a", [(b":path", b"/b")]),
+        (b"http://other/a", []),
     ],
 )
 async def test_a_request_cannot_hide_another(serve: Serve, path: bytes, fields: Fields) -> None:

@@ -176,7 +176,9 @@ def _responses(builder: SchemaBuilder, operation: ApiOperation) -> dict[str, Any
     if operation.body is None:
         del responses[413]
     if operation.path != operation.pattern:
-        responses[301] = {"$ref": "#/components/responses/Redirect"}
+        responses[301 if operation.method == "GET" else 307] = {
+            "$ref": "#/components/responses/Redirect"
+        }
     responses[200] = {"description": "The request has succeeded."}
     if isinstance(operation.returns, Media) and operation.returns.may_be_absent:
         responses[200]["x-returns"] = _content(builder, results)  # `content` would promise a body
