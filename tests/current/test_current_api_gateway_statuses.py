@@ -72,15 +72,18 @@ def _entries(seed: int) -> Iterator[Json]:
 
 
 def _comparable(value: Any) -> Any:
-    """Drops orders, indexes, times, and the messages of failures, to which we add remedies."""
+    """Drops orders, indexes, times, empty fields, and the messages of failures, to which we add remedies."""
     if isinstance(value, list):
         return sorted(map(_comparable, value), key=json.dumps)
     if not isinstance(value, dict):
         return value
     ignored = {"CreateIndex", "ModifyIndex", "Hash", "LastTransitionTime"}
+    if value.get("Weight") in (0, 1):  # No input has one, and Consul 2.0.4 stores that as 0.
+        ignored.add("Weight")
     if value.get("Reason") in ("FailedToBind", "InvalidDiscoveryChain", "RouteConflict"):
         ignored.add("Message")
-    return {key: _comparable(value[key]) for key in sorted(value.keys() - ignored) if value[key]}
+    fields = ((key, _comparable(value[key])) for key in sorted(value.keys() - ignored))
+    return {key: item for key, item in fields if item}
 
 
 def _stored(server: AgentProcess) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Consul 1.16 and we read, refuse and show the entries of API gateways alike. Its gateways serve ours."""
+"""Consul and we read, refuse and show the entries of API gateways alike. Its gateways serve ours."""
 
 import json
 import re
@@ -6,6 +6,7 @@ import ssl
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from copy import deepcopy
 from functools import partial
 from http.client import HTTPSConnection
 from pathlib import Path
@@ -15,7 +16,15 @@ import pytest
 
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.mesh.config_entries.forms import from_map
-from tests.interop.agent_support import OURS, AgentProcess, Agents, current, ready, until
+from tests.interop.agent_support import (
+    OURS,
+    AgentProcess,
+    Agents,
+    current,
+    ready,
+    until,
+    version_of,
+)
 from tests.interop.envoy_support import envoy_binary
 from tests.support.edge_samples import (
     GATEWAY,
@@ -33,7 +42,18 @@ pytestmark = [
     pytest.mark.given("CONSUL"),
 ]
 
-BY_THE_SPECIFICATION = {".Hostnames[0]='*.b'", ".Rules[0].Services[0].Weight=0"}
+BY_THE_SPECIFICATION = {".Hostnames[0]='*.b'"}
+WEIGHTS = [f".Rules[0].Services[{at}].Weight" for at in (0, 1)]
+LATER_FIELDS = {
+    "TLS": {"Enabled": False}, "ResponseFilters": {"Headers": None},
+    **dict.fromkeys(("JWT", "RetryFilter", "TimeoutFilter", "ExtAuthz", "ExtProc")),
+}  # fmt: skip
+"""Consul 2.0.4 shows these even if they are not set."""
+LATER_WORDING = {
+    "'tcp', or 'http'": "'tcp', 'http', 'http2', or 'grpc'",
+    "'file-system-certificate' or 'inline-certificate'": "'inline-certificate' or 'file-system-certificate'",
+}
+"""Consul's lists of alternatives, and ours."""
 OWN_WORDING = re.compile(
     r"TLS\.(M..Version|CipherSuites)|Hostnames\[0\]='\*'|(?i:xxx)|\]\.Name='a\\nb'"
 )
@@ -43,19 +63,29 @@ def without_state(entry: dict[str, Any]) -> dict[str, Any]:
     return entry | dict.fromkeys(("Status", "Hash", "CreateIndex", "ModifyIndex"))
 
 
+def without_unset(value: Any) -> Any:
+    if isinstance(value, list):
+        return list(map(without_unset, value))
+    if not isinstance(value, dict):
+        return value
+    kept = (field for field in value.items() if field not in LATER_FIELDS.items())
+    return {key: without_unset(item) for key, item in kept}
+
+
 def difference(consul: AgentProcess, change: str, body: dict[str, Any]) -> object:
     """Returns both results if they differ. We may refuse more, and add a remedy to a message."""
     ours = from_map(body).normalize()
     problem = next(ours.problems(), None)
     status, _, response = consul.request("PUT", "/v1/config", body)
-    # Later releases have two more protocols.
-    message = response.decode().replace("'tcp', or 'http'", "'tcp', 'http', 'http2', or 'grpc'")
+    message = response.decode()
+    for wording in LATER_WORDING.items():
+        message = message.replace(*wording)
     if status != 200:
         is_same = problem and (problem.startswith(message.strip()) or OWN_WORDING.search(change))
         return None if is_same else (problem, message)
     if problem:
         return None
-    theirs = without_state(consul.get(f"/v1/config/{ours.kind}/{ours.name}"))
+    theirs = without_unset(without_state(consul.get(f"/v1/config/{ours.kind}/{ours.name}")))
     shown = without_state(json_view(ours))
     return None if shown == theirs else (shown, theirs)
 
@@ -63,13 +93,19 @@ def difference(consul: AgentProcess, change: str, body: dict[str, Any]) -> objec
 def test_each_mutation_of_an_entry_has_the_same_result(tmp_path: Path) -> None:
     with closing(Agents(tmp_path)) as agents:
         consul = ready(agents.server(current(), "s1"))
+        # An omitted weight is 1 here and in Consul 1.16, and 0 in 2.0.4.
+        route = deepcopy(HTTP_ROUTE)
+        route["Rules"][0]["Services"][1]["Weight"] = 1
         differences = {
             change: found
-            for entry in (GATEWAY, HTTP_ROUTE, TCP_ROUTE, inline_certificate())
+            for entry in (GATEWAY, route, TCP_ROUTE, inline_certificate())
             for change, body in ((entry["Kind"], entry), *mutations(entry))
             if (found := difference(consul, change, body))
         }
-    assert differences.keys() == BY_THE_SPECIFICATION, json.dumps(differences, indent=1)
+    # Consul 1.16 makes 1 of the weight 0. Consul 2.0.4 makes 0 of a missing one.
+    weight = "null" if version_of(current()) >= (2, 0) else "0"
+    expected = BY_THE_SPECIFICATION | {f"{path}={weight}" for path in WEIGHTS}
+    assert differences.keys() == expected, json.dumps(differences, indent=1)
 
 
 def status_at(gateway: AgentProcess, certificate: str) -> int | None:

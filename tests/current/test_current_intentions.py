@@ -18,6 +18,7 @@ from tests.interop.agent_support import (
     needs_consul,
     ready,
     until,
+    version_of,
 )
 from tests.interop.intention_histories import (
     ENTRIES,
@@ -165,7 +166,8 @@ def test_consul_restores_our_snapshots_without_allowing_more(agents: Agents) -> 
     client = ready(agents.client(current(), "client", ours, **MESH))
     assert denied(client) == set(CALLERS)
     matches = client.get(f"{IXN}/match?by=destination&name=db")["db"]
-    assert [row["SourceName"] for row in matches if row.get("Permissions")] == ["web"]
+    enforced = ["new", "web"] if version_of(current()) >= (2, 0) else ["web"]  # 1.16 lacks Contains
+    assert [row["SourceName"] for row in matches if row.get("Permissions")] == enforced
     theirs.put("/v1/snapshot", ours.request("GET", "/v1/snapshot")[2])
     assert denied(theirs) == set(CALLERS)
     assert denied(theirs, "cache") == {"old"}

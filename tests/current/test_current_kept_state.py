@@ -176,9 +176,10 @@ def test_consul_joins_once_it_can_store_the_state_and_either_one_leads(agents: A
     acl = {"enabled": True, "default_policy": "allow", "tokens": {"initial_management": "root"}}
     ours = ready(agents.server(OURS, "ours", acl=acl, **COMMON))
     mesh = {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True}
-    ours.put("/v1/config", mesh | {"ValidateClusters": True})
+    later = mesh | {"TLS": {"Incoming": {"ECDHCurves": ["X25519"]}}}  # No tested Consul stores it.
+    ours.put("/v1/config", later)
     consul = join(agents, current(), "consul", ours, acl=acl)
-    until(lambda: "cannot share ValidateClusters of mesh/mesh" in ours.log())
+    until(lambda: "cannot share ECDHCurves of mesh/mesh" in ours.log())
     ours.put("/v1/config", mesh)
     until(
         lambda: consul.put("/v1/agent/leave") is None
@@ -202,8 +203,9 @@ def test_consul_joins_once_it_can_store_the_state_and_either_one_leads(agents: A
         )
         insist(ours, "/v1/config", mesh | {"Meta": {"round": str(number)}})
         insist(ours, "/v1/kv/chunked", bytes([number]) * (512 << 10))
-        for entry in (mesh | {"ValidateClusters": True}, {"Kind": "service-failover", "Name": "a"}):
-            assert b"Consul, which cannot" in ours.request("PUT", "/v1/config", entry)[2]
+        for entry in (later, {"Kind": "service-failover", "Name": "a"}):
+            refusal = ours.request("PUT", "/v1/config", entry)[2]
+            assert re.search(rb"Consul( 2\.0\.4)?, which cannot", refusal)
         until(lambda: consul.get("/v1/operator/autopilot/health")["Healthy"])
 
         def same_state() -> bytes:

@@ -36,6 +36,10 @@ VARIABLE = {
     r"(?<=Index)(\W+)\d+": r"\1<index>",
     r"\d{4}-\d\d-\d\d[T ][\d:.]+": "<time>",
 }
+RETRIED = re.compile(
+    r"^max retries exhausted: failed after 5 attempts: rpc error: code = \w+ desc = "
+)
+"""An agent of Consul 2.0.4 repeats a refused read of peerings, and says so before the error."""
 REQUESTS: list[tuple[str, str, Any]] = [
     ("GET", "peerings", None),
     ("GET", "peering/", None),
@@ -120,7 +124,7 @@ def transcript(agent: AgentProcess) -> list[tuple[str, int, str]]:
             status, _, text = call(agent, method, f"/v1/{path}", body, token=token)
             if (status, path) == (200, "peering/token"):
                 text = b64decode(json.loads(text)["PeeringToken"]).decode()
-            text = masked(text).replace(',"<ip>:8503"', "").strip()
+            text = RETRIED.sub("", masked(text)).replace(',"<ip>:8503"', "").strip()
             if (
                 token or "establish" not in path
             ):  # we decode a peering token only for a caller who may use it

@@ -26,7 +26,7 @@ from typing import Any
 
 import pytest
 
-from proconsul.compat.releases import CONSUL_1_16
+from proconsul.compat.releases import CONSUL_1_8, Release, consul_release
 from proconsul.compat.rules import RULES_1_16
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.dev.waiting import WaitTimeoutError
@@ -40,7 +40,14 @@ from proconsul.util.errors import WireError
 from proconsul.util.gocase import _LATER_CAPITALS
 from proconsul.wire.msgpack import size_of_first
 from proconsul.wire.netrpc import encode_request
-from tests.interop.agent_support import THEIRS, AgentProcess, Agents, needs_consul, until
+from tests.interop.agent_support import (
+    THEIRS,
+    AgentProcess,
+    Agents,
+    needs_consul,
+    until,
+    version_of,
+)
 from tests.interop.command_mutations import (
     Field,
     encoded,
@@ -129,6 +136,10 @@ def follower(
         assert "panic:" not in (log := found.agent.log()), log
 
 
+def _release(follower: ConsulFollower) -> Release:
+    return consul_release(".".join(map(str, version_of(follower.agent.command))))
+
+
 @contextmanager
 def _unless_own_panic(consul: AgentProcess, *, leads: bool = False) -> Iterator[None]:
     """Suppresses a failure only if Consul has died of `_CONSULS_OWN_PANIC`, or of a request as the leader."""
@@ -146,7 +157,9 @@ def _assert_mutual_restore(follower: ConsulFollower, ours: bytes, theirs: bytes)
     fsm.restore([theirs])
     follower.restore(ours)
     assert not (
-        found := differences(b"".join(fsm.snapshot()), follower.state(), is_restored=True)
+        found := differences(
+            b"".join(fsm.snapshot(_release(follower))), follower.state(), is_restored=True
+        )
     ), "\n".join(found)
 
 
@@ -185,8 +198,9 @@ def _is_refused_by_endpoints(sample: Sample, body: Any) -> bool:
     return is_single and value_at(entry, ("Name",)) != sample.body["Entry"]["Name"]
 
 
-def _proposed(sample: Sample, body: Any, is_current: bool = False) -> list[bytes]:
-    """Returns the log entry that our leader would make of a request, or nothing if it refuses it."""
+def _proposed(sample: Sample, body: Any, release: Release = CONSUL_1_8) -> list[bytes]:
+    """Returns the log entry that our leader makes beside `release`, or nothing if it refuses the request."""
+    is_current = release is not CONSUL_1_8
     assert sample.command is not None
     for service in (value_at(body, ("Service",)), value_at(body, ("Ops", 0, "Service", "Service"))):
         if value_at(service, ("ID",)) and not value_at(service, ("Service",)):
@@ -203,13 +217,13 @@ def _proposed(sample: Sample, body: Any, is_current: bool = False) -> list[bytes
         request = decode(encoded(sample, with_visible_change(body)), COMMAND_TYPES[sample.command])
         if is_current:
             request = adapt_command(
-                request, RULES_1_16, lambda: ServerSet("dc1", [ServerRelease("s2", CONSUL_1_16)])
+                request, RULES_1_16, lambda: ServerSet("dc1", [ServerRelease("s2", release)])
             )
         data = encode_command(sample.command, request)[1:]
         check_command(sample.command, data)
     except WireError:
         return []
-    if is_current and not all(CONSUL_1_16.has(needs) for _, needs in command_requirements(request)):
+    if is_current and not all(release.has(needs) for _, needs in command_requirements(request)):
         return []
     return [bytes((sample.command,)) + data]
 
@@ -234,7 +248,7 @@ def _assert_same_effect(follower: ConsulFollower, base: bytes, commands: list[by
         if "peering already exists with the ID" not in str(result):
             applied.append(command)
     follower.apply(applied)
-    ours = b"".join(fsm.snapshot())
+    ours = b"".join(fsm.snapshot(_release(follower)))
     theirs = follower.state()
     assert not (found := differences(ours, theirs)), "\n".join(found)
     _assert_mutual_restore(follower, ours, theirs)
@@ -258,6 +272,7 @@ def test_every_value_in_every_field_has_the_same_effect(
     follower: ConsulFollower, base: bytes, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tried = set[tuple[object, ...]]()
+    failures = []
     fields = [field for fields in _fields(follower.is_current) for field in fields]
     for field in fields:
         sample = field.sample
@@ -270,10 +285,17 @@ def test_every_value_in_every_field_has_the_same_effect(
             if commands := [
                 command
                 for body in bodies
-                for command in _proposed(sample, body, follower.is_current)
+                for command in _proposed(sample, body, _release(follower))
             ]:
                 print(sample.command, field.path)
-                _assert_same_effect(follower, base, commands)
+                try:
+                    _assert_same_effect(follower, base, commands)
+                except (AssertionError, OSError, http.client.HTTPException) as error:
+                    panic = re.findall(r"^panic: .*", follower.agent.log(), re.MULTILINE)
+                    failures.append(f"{sample.command!r} {field.path}: {panic} {error!s:.2000}")
+                    if panic:
+                        follower.restart()
+    assert not failures, "\n".join(failures)
     _summarize(capsys)
 
 
@@ -292,7 +314,7 @@ def test_random_histories_have_the_same_effect(
         commands = []
         for fields in rng.choices(rng.sample(_fields(follower.is_current), 10), k=ROUND):
             commands += _proposed(
-                fields[0].sample, mutated(rng, fields, _SETUP_INDEXES), follower.is_current
+                fields[0].sample, mutated(rng, fields, _SETUP_INDEXES), _release(follower)
             )
         if follower.is_current and rng.random() < 0.2:
             commands = [rng.choice((command, _imported(command))) for command in commands]
@@ -313,7 +335,7 @@ def histories_of_peerings_and_exports_have_the_same_effect(
         for fields in rng.choices(rng.sample(samples, 25), k=2 * ROUND):
             sample = fields[0].sample
             body = mutated(rng, fields, _SETUP_INDEXES) if rng.random() < 0.4 else sample.body
-            commands += _proposed(sample, body, is_current=True)
+            commands += _proposed(sample, body, _release(follower))
         _assert_same_effect(follower, base, commands)
     _summarize(capsys)
 
@@ -369,7 +391,7 @@ def histories_of_a_terminating_gateway_have_the_same_effect(
                 (entry, entry.body | {"Op": "delete"}),
                 (Sample(MessageType.DEREGISTER, {}), {"Node": "izmir", "ServiceID": "exit"}),
             ]
-            commands += _proposed(*rng.choices(steps, (6, 6, 1, 1))[0], is_current=True)
+            commands += _proposed(*rng.choices(steps, (6, 6, 1, 1))[0], _release(follower))
         _assert_same_effect(follower, base, commands)
     _summarize(capsys)
 

@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_16
 from proconsul.domain.log.messages import MessageType as Type
 from proconsul.domain.log.messages import encode_command
 from proconsul.domain.mesh.virtual_ips import ENABLED, ENABLED_FOR_GATEWAYS
@@ -98,8 +99,9 @@ def _odd_log(seed: int, is_current: bool, count: int) -> list[bytes]:
     """Returns the rows that the fuzzer's samples refer to, and up to `count` of its commands."""
     rng = random.Random(seed)
     log = [_proposed(sample, sample.body)[0] for sample in (CURRENT_SETUP if is_current else SETUP)]
+    release = CONSUL_1_16 if is_current else CONSUL_1_8
     for fields in rng.choices(rng.sample(_fields(is_current), count // 3), k=count):
-        proposed = _proposed(fields[0].sample, mutated(rng, fields, _SETUP_INDEXES), is_current)
+        proposed = _proposed(fields[0].sample, mutated(rng, fields, _SETUP_INDEXES), release)
         log += map(_imported, proposed) if rng.random() < 0.1 else proposed
     return log
 
