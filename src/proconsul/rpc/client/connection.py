@@ -5,6 +5,7 @@ server is proconsul, short calls share one batch stream instead.
 """
 
 import asyncio
+import math
 from functools import partial
 
 from proconsul.domain.codec.decoding import BATCH_BYTES
@@ -34,6 +35,8 @@ ROUND_TRIP_S_MAX = 1.0
 """A ping that took longer has measured a busy server, not the distance."""
 BATCHED_S_MAX = CALL_S
 """Calls with a later deadline are blocking queries, which would use up the places in the batch stream."""
+CONSUL_REUSE_S = 3.0
+"""Consul 2.0.4 closes a stream that is idle for 5 s. A write that crosses the closing cannot be repeated."""
 
 
 class RpcClientStream[S: PushStream]:
@@ -45,6 +48,7 @@ class RpcClientStream[S: PushStream]:
         self._seq = 0
         self.limit = TimeLimit()
         """The pool uses it for all calls on this stream."""
+        self.idle_since = 0.0
 
     async def call(self, method: str, body: bytes, meter: Meter | None = None) -> bytes:
         """Returns the body of the response.
@@ -106,8 +110,13 @@ class PooledConnection:
         now: float,
         idle_streams_max: int,
         windows: ByteBudget[object] | None = None,
+        reuse_s: float = math.inf,
     ) -> None:
-        """`windows` is for a server in another datacenter. Receive windows grow within that budget."""
+        """`windows` is for a server in another datacenter. Receive windows grow within that budget.
+
+        A stream that has been idle for `reuse_s` gets no further call.
+        """
+        self._reuse_s = reuse_s
         self._is_remote = windows is not None
         self._heartbeats = Heartbeats()
         self.loop = asyncio.get_running_loop()
@@ -294,7 +303,7 @@ class PooledConnection:
     def _take_idle(self) -> RpcClientStream[YamuxStream] | None:
         while self._idle:
             client = self._idle.pop()
-            if not client.stream.broken:
+            if not client.stream.broken and self.loop.time() - client.idle_since < self._reuse_s:
                 return client
             self._give_back(client, healthy=False)
         return None
@@ -312,6 +321,7 @@ class PooledConnection:
         has_capacity = len(self._idle) < self._idle_streams_max
         has_grown = self.session.core.has_grown(client.stream.stream_id)
         if healthy and has_capacity and not has_grown and not client.stream.broken:
+            client.idle_since = self.loop.time()
             self._idle.append(client)
         else:
             client.limit.close()

@@ -6,6 +6,7 @@ the same private addresses and node names. The `Dialer` decides how to reach a s
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -18,7 +19,7 @@ from proconsul.net.stream import PeerCheck, PeerInfo
 from proconsul.net.tls_errors import TlsExpiredError, TlsUnknownAuthorityError, TlsUnlistedError
 from proconsul.rpc.batch.client import Outcome
 from proconsul.rpc.client import liveness
-from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
+from proconsul.rpc.client.connection import CONSUL_REUSE_S, PooledConnection, RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import ConnectionReplacedError, DeadlineError, TransportError, complete_by
 from proconsul.rpc.etag import TaggedRead
@@ -405,7 +406,8 @@ class ConnectionPool:
         stream = await self._dialer.dial(to, Purpose.RPC_MULTI, loop.time() + DIAL_TIMEOUT_S)
         self._metrics.incr("consul.rpc.pool.dial", labels=(("datacenter", to.datacenter),))
         windows = self._windows if self._is_remote(to) else None
-        return PooledConnection(stream, loop.time(), IDLE_STREAMS_MAX, windows)
+        reuse_s = CONSUL_REUSE_S if self._consul_version(to) else math.inf
+        return PooledConnection(stream, loop.time(), IDLE_STREAMS_MAX, windows, reuse_s)
 
     def _adopt(self, key: ConnectionKey, connection: PooledConnection) -> None:
         """Makes new calls use this connection."""

@@ -90,6 +90,20 @@ async def test_more_waiting_calls_than_a_connection_has_streams_keep_no_other_ca
     await pool.aclose()
 
 
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("version", "streams"), [("", 1), ("2.0.4", 2)])
+async def test_no_call_takes_a_stream_that_consul_is_about_to_close(
+    version: str, streams: int
+) -> None:
+    dialer = MemoryDialer(Service())
+    pool = ConnectionPool(dialer, Metrics(), consul_version=lambda _: version)
+    for idle_s in (0, 2, 2, 4.9):
+        await asyncio.sleep(idle_s)
+        await pool.rpc(S1, "Test.Echo", b"\x80", 100.0)
+    assert len(dialer.tasks) == streams
+    await pool.aclose()
+
+
 async def test_same_node_and_address_in_two_datacenters_are_two_connections() -> None:
     pool, dialer = build()
     await pool.rpc(S1, "Test.Echo", b"\x80", soon())
