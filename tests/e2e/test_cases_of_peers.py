@@ -18,7 +18,14 @@ from proconsul.testing.worlds import Api, Software, Worlds
 from tests.e2e.e2e_support import nothing_exchanged, settles
 from tests.e2e.mesh_cases import Case, assert_served_by
 from tests.e2e.nearest_deployment import resolve
-from tests.e2e.peered_clusters import PeeringSide, PeeringSides, cluster_spec, peered_clusters
+from tests.e2e.peered_clusters import (
+    DATACENTER,
+    PeeringSide,
+    PeeringSides,
+    cluster_spec,
+    peered_clusters,
+)
+from tests.interop.agent_support import current, version_of
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
@@ -194,7 +201,13 @@ def test_case_cross_peers_http(either: PeerCase) -> None:
         case.caller(case.here.upstream(case.s2), name=name).upstreams[case.s2]
         for name in (case.s1, case.s3)
     )
-    identity = assert_served_by(allowed, f"remote-{case.s2}")["headers"]["x-forwarded-client-cert"]
+    identity = assert_served_by(allowed, f"remote-{case.s2}")["headers"].get(
+        "x-forwarded-client-cert"
+    )
+    if case.there.home.software is not Software.PROCONSUL and version_of(current()) >= (2, 0, 1):
+        assert identity is None  # Its sidecars remove the header.
+        domain = case.here.primary.get("/v1/connect/ca/roots")["TrustDomain"]
+        identity = f"By=spiffe://x;URI=spiffe://{domain}/ns/default/dc/{DATACENTER}/svc/{case.s1}"
     assert f"/svc/{case.s1}" in identity
     assert _status(allowed, "/admin") == 403
     until(partial(_status, denied), accept=equals(403))

@@ -134,13 +134,16 @@ def mutated(rng: random.Random, fields: Sequence[Field], indexes: Sequence[int])
 
 
 def with_visible_change(tree: Any, meta: str = "NodeMeta") -> Any:
-    """Repeats `Locality` and `SocketPath` in the metadata. Consul drops a change of these alone."""
+    """Repeats some fields in the metadata.
+
+    Consul drops a change of only `Locality`, `SocketPath`, or the order and the default of `Ports`.
+    """
     if isinstance(tree, list):
         return [with_visible_change(item, "Meta") for item in tree]
     if not isinstance(tree, dict):
         return tree
     tree = {key: with_visible_change(item, "Meta") for key, item in tree.items()}
-    values = [item for item in tree.items() if item[0] in ("Locality", "SocketPath")]
+    values = [item for item in tree.items() if item[0] in ("Locality", "SocketPath", "Ports")]
     return tree | {meta: {"copy": ascii(values)}} if values else tree
 
 

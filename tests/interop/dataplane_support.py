@@ -197,4 +197,4 @@ def _scalar(value: int | bytes) -> int | str:
         return "CERTIFICATE"
     if not (value.isascii() and value.decode().isprintable()):
         return value.hex()
-    return re.sub(r"^(\w\w:)+\w\w$|^127\.40\..*|^1\.\d+\.\d+$", "any", plain(value.decode()))
+    return re.sub(r"^(\w\w:)+\w\w$|^127\.40\..*|^[12]\.\d+\.\d+$", "any", plain(value.decode()))

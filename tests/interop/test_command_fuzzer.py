@@ -35,6 +35,7 @@ from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.log.commands import COMMAND_TYPES, adapt_command, check_command
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.requirements import command_requirements
+from proconsul.state import virtual_ips
 from proconsul.state.fsm import Fsm
 from proconsul.util.errors import WireError
 from proconsul.util.gocase import _LATER_CAPITALS
@@ -183,7 +184,9 @@ _CHECKED_IDS = {
 
 
 def _is_refused_by_endpoints(sample: Sample, body: Any) -> bool:
-    """Returns True for values that only Consul 1.16 is sensitive to. The tests of quorums try them."""
+    """Returns True for values that only today's Consul is sensitive to. The tests of quorums try them."""
+    if value_at(body, ("Roles", 0, "TemplatedPolicies")):  # No mutation is the name of a template.
+        return True
     node = value_at(body, ("Ops", 0, "Node"))
     ids = (value_at(body, ("ID",)), value_at(node, ("Node", "ID")))
     if value_at(node, ("Verb",)) != "get" and any(id_ and not is_uuid(str(id_)) for id_ in ids):
@@ -213,6 +216,10 @@ def _proposed(sample: Sample, body: Any, release: Release = CONSUL_1_8) -> list[
     if sample.command is MessageType.SESSION and body["Op"] == "create" and body is not sample.body:
         new_id = uuid.uuid5(uuid.UUID(ID), ascii(body))  # leaders never use an ID twice
         body = with_value(body, ("Session", "ID"), str(new_id))
+    if value_at(
+        body, ("Tokens", 0, "Name")
+    ):  # Leaders always set the hash. Only ours covers the name.
+        body = with_value(body, ("Tokens", 0, "Hash"), "hash")
     try:
         request = decode(encoded(sample, with_visible_change(body)), COMMAND_TYPES[sample.command])
         if is_current:
@@ -237,12 +244,25 @@ def base(follower: ConsulFollower) -> bytes:
     return b"".join(fsm.snapshot())
 
 
+def _assigns_same_addresses(fsm: Fsm, command: bytes) -> bool:
+    """Our leader does not propose this. It would raise an index here and in 1.16, but not in 2.0.4."""
+    if command[0] != MessageType.UPDATE_VIRTUAL_IP:
+        return False
+    request = decode(command[1:], COMMAND_TYPES[command[0]])
+    row = virtual_ips.find(
+        fsm.store.tables, request.service.service_name.name, request.service.peer
+    )
+    return row is not None and set(row.manual_ips or ()) == set(request.manual_ips or ())
+
+
 def _assert_same_effect(follower: ConsulFollower, base: bytes, commands: list[bytes]) -> None:
     fsm = Fsm()
     fsm.restore([base])
     follower.restore(base)
     applied: list[bytes] = []
     for command in commands:
+        if _assigns_same_addresses(fsm, command):
+            continue
         result = fsm.apply(follower.index + 1 + len(applied), command)
         # Consul panics at this. No leader proposes it, because each new peering gets a random ID.
         if "peering already exists with the ID" not in str(result):

@@ -51,6 +51,8 @@ from proconsul.domain.system_metadata import SystemMetadataEntry, SystemMetadata
 from proconsul.util.errors import WireError
 lazy from proconsul.domain.peering.protobuf import decode_stored
 
+_INTENTION_VERBS = ("create", "update", "delete")
+"""Those that a transaction may have."""
 _FLOAT32_MAX = 3.4e38
 
 COMMAND_TYPES: dict[int, Any] = {
@@ -249,6 +251,8 @@ def _check_operation(op: TxnOp) -> None:
         raise WireError(problem)
     if not is_nil(op.intention):
         check_command(MessageType.INTENTION, bytes(op.intention))
+        if (verb := decode(bytes(op.intention), IntentionRequest).op) not in _INTENTION_VERBS:
+            raise WireError(f'unknown Intention verb "{verb}"')
     if op.node is not None:
         _refuse_nul(op.node.node.node)
     if op.service is not None:

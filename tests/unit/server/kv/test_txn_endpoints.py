@@ -52,6 +52,7 @@ def check_op(verb: str = "set", **fields: Any) -> txn.TxnOp:
         service_op("n", "web", "put"),
         check_op("put", node="n", name="ping"),
         txn.TxnOp(session=txn.TxnSessionOp("put")),
+        txn.TxnOp(intention=Raw(encode({"Op": "put", "Intention": {}}))),
     ],
 )
 def test_an_unknown_operation_never_reaches_the_log(unknown: txn.TxnOp) -> None:
