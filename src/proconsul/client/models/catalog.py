@@ -32,6 +32,7 @@ class GatewayService(Model):
     service_kind: str = json_field("ServiceKind")
     create_index: int = json_field("CreateIndex")
     modify_index: int = json_field("ModifyIndex")
+    auto_host_rewrite: bool = json_field("AutoHostRewrite")
 
 
 class Locality(Model):
