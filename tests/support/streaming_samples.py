@@ -106,9 +106,9 @@ ENTRIES: list[tuple[str, str, dict[str, Any]]] = [
       for entry in (inline_certificate(), GATEWAY, HTTP_ROUTE, TCP_ROUTE)),
 ]  # fmt: skip
 
-_NAMED = {"api-gateway": "edge", "bound-api-gateway": "edge", "tcp-route": "db", "http-route": "shop",
-          "inline-certificate": "shop"}  # fmt: skip
-"""Consul has no subscription to all entries of these kinds."""
+_NAMED = {"api-gateway": ["edge"], "bound-api-gateway": ["edge"], "tcp-route": ["db"], "http-route": ["shop"],
+          "inline-certificate": ["shop"], "jwt-provider": ["local", "remote"]}  # fmt: skip
+"""Consul has no subscription to all entries of these kinds. For `jwt-provider`, that of 2.0.4 is empty."""
 
 _VALID: dict[str, Any] = {
     "Kind": "connect-proxy", "DestinationServiceName": "web", "Expose": _EXPOSE, "Status": "warning",
@@ -178,17 +178,19 @@ async def record(
         del row["Service"]["Proxy"]["Upstreams"][0]["Datacenter" if seed % 2 else "DestinationPeer"]
         row["Checks"][0].update(Node=node["Node"], ServiceID=row["Service"]["ID"])
         await _rpc(address, "Catalog.Register", NodeMeta=node.pop("Meta"), **node, **row)
-    queries = {"health": (2, "web", "Health.ServiceNodes")}
+    queries = {"health": (2, ["web"], "Health.ServiceNodes")}
     queries |= {
-        kind: (topic, _NAMED.get(kind, ""), "ConfigEntry.List") for kind, topic in KINDS.items()
+        kind: (topic, _NAMED.get(kind, [""]), "ConfigEntry.List") for kind, topic in KINDS.items()
     }
     recording = {}
     async with connected(address) as client:
-        for kind, (topic, name, method) in queries.items():
-            read = partial(_rpc, address, method, Kind=kind, ServiceName=name, Connect=True)
+        for kind, (topic, names, method) in queries.items():
+            read = partial(_rpc, address, method, Kind=kind, ServiceName=names[0], Connect=True)
             while True:  # Consul's leader may still be writing statuses
                 response = await read()
-                _, events = await client.snapshot(await client.subscribe(topic, name))
+                events = []
+                for name in names:
+                    events += (await client.snapshot(await client.subscribe(topic, name)))[1]
                 if kind not in _NAMED or _entries(response) == _entries(await read()):
                     break
             recording[kind] = {"rpc": response.hex(), "events": [event.hex() for event in events]}

@@ -25,6 +25,7 @@ from proconsul.domain.kv.txn import (
     TxnRequest,
     TxnResponse,
     TxnResult,
+    verb_problems,
     writes,
 )
 from proconsul.domain.log.messages import MessageType
@@ -161,7 +162,9 @@ class Txn:
             )
 
     def _check_state(self, op: TxnOp) -> None:
-        """Raises `DomainError` for a copied key, a lock delay, and rows beyond the catalog's limits."""
+        """Raises `DomainError` for an unknown verb, a copied key, a lock delay, and rows beyond limits."""
+        for problem in verb_problems(op):
+            raise RequestError(problem)
         store = self._context.store
         if op.kv is not None and writes(op):
             refuse_copy(self._context, op.kv.verb, op.kv.dir_ent.key)
