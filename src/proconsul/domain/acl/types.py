@@ -13,6 +13,7 @@ from operator import attrgetter
 from typing import Annotated, Any
 
 from msgspec import UNSET, Raw, UnsetType
+from msgspec.structs import force_setattr
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import (
@@ -109,6 +110,10 @@ class ACLTemplateVariables(GoStruct, frozen=True, gc=False):
 
     name: str = ""
 
+    def __bool__(self) -> bool:
+        """Empty variables count as none, so JSON and the digests of replicas omit them."""
+        return bool(self.name)
+
 
 class ACLTemplatedPolicy(GoStruct, frozen=True, gc=False):
     """Gives the permissions of a template, in the named datacenters, or in all if none is named."""
@@ -116,6 +121,11 @@ class ACLTemplatedPolicy(GoStruct, frozen=True, gc=False):
     template_name: str = ""
     template_variables: Annotated[ACLTemplateVariables | None, Tag.OMIT_EMPTY] = None
     datacenters: Annotated[list[str] | None, Tag.OMIT_EMPTY] = None
+
+    def __post_init__(self) -> None:
+        """Replaces nil, because a secondary of Consul 2.0.4 crashes when it replicates a row with that."""
+        if self.template_variables is None:
+            force_setattr(self, "template_variables", ACLTemplateVariables())
 
     @property
     def name(self) -> str:
