@@ -25,6 +25,7 @@ from proconsul.domain.kv.txn import (
     TxnRequest,
     TxnResponse,
     TxnResult,
+    verb_problems,
     writes,
 )
 from proconsul.domain.log.messages import MessageType
@@ -161,7 +162,9 @@ class Txn:
             )
 
     def _check_state(self, op: TxnOp) -> None:
-        """Raises `DomainError` for a copied key, a lock delay, and rows beyond the catalog's limits."""
+        """Raises `DomainError` for an unknown verb, a copied key, a lock delay, and rows beyond limits."""
+        for problem in verb_problems(op):
+            raise RequestError(problem)
         store = self._context.store
         if op.kv is not None and writes(op):
             refuse_copy(self._context, op.kv.verb, op.kv.dir_ent.key)
@@ -251,6 +254,8 @@ def _for_caller(results: Results, ops: Iterable[TxnOp]) -> Results:
             assert isinstance(result, TreeResult)
             key = op.kv.dir_ent.key
             result = TxnResult(kv=result.rows.get(key) or kv.DirEntry(key=key))
+        elif isinstance(result, TxnResult) and result.service:
+            result = TxnResult(service=result.service.with_default_port())
         reduced.append(result)
     return reduced
 

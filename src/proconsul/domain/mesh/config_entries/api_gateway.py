@@ -140,10 +140,20 @@ class ExtAuthzSwitch(GoStruct, frozen=True, gc=False):
             yield "ExtAuthz.Enabled is required: set it to true or false"
 
 
+type LaterExtAuthz = Annotated[
+    Later[ExtAuthzSwitch], Capability.MESH_SCHEMA_2_1, Capability.BEYOND_CONSUL_2_0
+]
+
+
 class APIGatewayPolicy(GoStruct, frozen=True, gc=False):
     """What a listener demands of the requests to all of its routes."""
 
     jwt: Annotated[IntentionJWTRequirement | None, Tag.OMIT_EMPTY] = field(default=None, name="JWT")
+
+
+type _LaterPolicy = Annotated[
+    Later[APIGatewayPolicy], Capability.SCHEMA_1_22, Capability.BEYOND_CONSUL_2_0
+]
 
 
 class APIGatewayListener(GoStruct, frozen=True, gc=False):
@@ -154,8 +164,8 @@ class APIGatewayListener(GoStruct, frozen=True, gc=False):
     port: Int64 = 0
     protocol: str = ""
     tls: APIGatewayTLSConfiguration = APIGatewayTLSConfiguration()
-    override: Annotated[Later[APIGatewayPolicy], Capability.SCHEMA_1_22] = UNSET
-    default: Annotated[Later[APIGatewayPolicy], Capability.SCHEMA_1_22] = UNSET
+    override: _LaterPolicy = UNSET
+    default: _LaterPolicy = UNSET
     max_request_headers_kb: Annotated[Later[Uint32], Capability.SCHEMA_1_22] = field(
         default=UNSET, name="MaxRequestHeadersKB"
     )
@@ -217,7 +227,7 @@ class APIGatewayConfigEntry(ControlledEntry, frozen=True, gc=False):
     tls: Annotated[Later[GatewayTLSConfig], Capability.MESH_SCHEMA_2_1, Tag.BY_VALUE] = UNSET
     listeners: Annotated[list[APIGatewayListener] | None, Tag.KEEP_EMPTY] = None
     defaults: BackendLimits = UNSET
-    ext_authz: Annotated[Later[ExtAuthzSwitch], Capability.MESH_SCHEMA_2_1] = UNSET
+    ext_authz: LaterExtAuthz = UNSET
 
     @property
     def has_later_protocol(self) -> bool:

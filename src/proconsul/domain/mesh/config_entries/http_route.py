@@ -12,7 +12,7 @@ from proconsul.domain.codec.json_view import View
 from proconsul.domain.fields import Later, Tag, ToJson
 from proconsul.domain.mesh.config_entries.api_gateway import (
     API_GATEWAY,
-    ExtAuthzSwitch,
+    LaterExtAuthz,
     parent_problems,
 )
 from proconsul.domain.mesh.config_entries.headers import HTTPHeaderModifiers
@@ -49,7 +49,7 @@ class HTTPValueMatch(GoStruct, frozen=True, gc=False):
     match: str = ""
     name: str = ""
     value: str = ""
-    invert: Annotated[Later[bool], Capability.MESH_SCHEMA_2_1] = UNSET
+    invert: Annotated[Later[bool], Capability.MESH_SCHEMA_2_1, Capability.BEYOND_CONSUL_2_0] = UNSET
     """Only for headers. Unless `match` is "present", a missing header then counts as empty."""
 
 
@@ -104,10 +104,10 @@ class HTTPFilters(GoStruct, frozen=True, gc=False):
     url_rewrite: URLRewrite | None = field(default=None, name="URLRewrite")
     retry_filter: Annotated[Later[RetryFilter], Capability.SCHEMA_1_22] = UNSET
     timeout_filter: Annotated[Later[TimeoutFilter], Capability.SCHEMA_1_22] = UNSET
-    jwt: Annotated[Later[IntentionJWTRequirement], Capability.SCHEMA_1_22] = field(
-        default=UNSET, name="JWT"
-    )
-    ext_authz: Annotated[Later[ExtAuthzSwitch], Capability.MESH_SCHEMA_2_1] = UNSET
+    jwt: Annotated[
+        Later[IntentionJWTRequirement], Capability.SCHEMA_1_22, Capability.BEYOND_CONSUL_2_0
+    ] = field(default=UNSET, name="JWT")
+    ext_authz: LaterExtAuthz = UNSET
 
 
 class HTTPResponseFilters(GoStruct, frozen=True, gc=False):
