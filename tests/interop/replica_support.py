@@ -149,6 +149,8 @@ def _row(type_: int, record: Any) -> Any:
         entry = _values(record)[1][b"Entry"]
         # Consul derives the hash and the protocol of `proxy-defaults` anew in each restore.
         entry = _values(entry)[0] | {b"Protocol": None} if isinstance(entry, bytes) else entry
+        # A leader of Consul 2.0 sorts the conditions in its own copy.
+        ((entry.get(b"Status") or {}).get(b"Conditions") or []).sort(key=_canonical)
         return _IMPLIED.get(_values(record)[0], {}) | entry | {b"Hash": None}
     if type_ in peerings.ROW_TYPES:  # Go writes the keys of a map in any order
         message = getattr(peering_pb2, peerings.ROW_TYPES[type_].__name__).FromString(record)
@@ -159,11 +161,19 @@ def _row(type_: int, record: Any) -> Any:
         return [_index_key(record[b"Key"]), record[b"Value"]]
     if type_ == MessageType.REGISTER and record[b"Service"]:
         return [record[b"Node"], record[b"Service"]]
-    if type_ == MessageType.REGISTER and record[b"Check"]:
-        return record[b"Check"]
+    if type_ == MessageType.REGISTER and (check := record[b"Check"]):
+        is_of_session = check.get(b"Type") == b"session"  # `compat.rules` lists the difference
+        return check | {b"Output": None, b"ModifyIndex": None} if is_of_session else check
+    if type_ == MessageType.ACL_ROLE_SET:  # Consul derives the ID from the template's name
+        linked = record.get(b"TemplatedPolicies") or ()
+        return record | {b"TemplatedPolicies": [row | {b"TemplateID": None} for row in linked]}
     if type_ == MessageType.REGISTER:
         return record | {b"Locality": None}  # Consul 1.16 leaves it out of its snapshots
     return record
+
+
+def _canonical(value: Any) -> str:
+    return repr(_without_zeros(value))
 
 
 def _without_zeros(value: Any) -> Any:

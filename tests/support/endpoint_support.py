@@ -11,7 +11,14 @@ from msgspec.structs import asdict
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.router import AREA_WAN, Router
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_9, CONSUL_1_16, CONSUL_2_0_4, CONSUL_2_1, Release
+from proconsul.compat.releases import (
+    CONSUL_1_8,
+    CONSUL_1_9,
+    CONSUL_1_16,
+    CONSUL_2_0_4,
+    CONSUL_2_1,
+    Release,
+)
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer, authorizer
 from proconsul.domain.acl.names import NameScope
 from proconsul.domain.acl.parsing import parse_rules
@@ -44,7 +51,13 @@ _DEFAULTS = runtime_config(
     "s1", rpc_advertise=("127.0.0.1", 8300), coordinate_update_period_s=0.001
 )
 _CONFIG = ServerConfig(**asdict(_DEFAULTS), lan=None)  # type: ignore[arg-type]
-_CONSUL_BUILDS = {CONSUL_1_8: "1.8.7", CONSUL_1_9: "1.9.0", CONSUL_1_16: "1.16.4", CONSUL_2_0_4: "2.0.4", CONSUL_2_1: "2.1.0",}
+_CONSUL_BUILDS = {
+    CONSUL_1_8: "1.8.7",
+    CONSUL_1_9: "1.9.0",
+    CONSUL_1_16: "1.16.4",
+    CONSUL_2_0_4: "2.0.4",
+    CONSUL_2_1: "2.1.0",
+}
 
 
 class Only:

@@ -6,7 +6,6 @@ own tests. Resources and the kinds that we lack are kept as bytes.
 
 import re
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgpack
@@ -14,7 +13,7 @@ from msgspec import Raw, Struct, inspect
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import Release
-from proconsul.domain.base import decode, encode, is_nil, raw_bytes
+from proconsul.domain.base import decode, is_nil, raw_bytes
 from proconsul.domain.catalog.types import ServiceName
 from proconsul.domain.fields import BYTE_FIELDS, declared_fields
 from proconsul.domain.log.commands import COMMAND_TYPES
@@ -62,7 +61,7 @@ def _entry(kind: str, values: dict[str, Any] | None = None, omitted: str = "^$")
 
 _GLOBAL = {"^name$": "global", "mutual_tls_mode": "strict"}
 _SAMPLES = (
-    Sample(M.REGISTER, {r"service\.kind$": "connect-proxy", r"service_id$": "x", "sidecar_service": {"Name": "x"}},
+    Sample(M.REGISTER, {r"service\.kind$": "connect-proxy", "sidecar_service": {"Name": "x"}},
            r"skip_node_update|^\.checks"),
     Sample(M.SESSION, {"^op$": "create", "behavior": "release", "ttl": "10s"}),
     Sample(M.KVS, {"^op$": "lock", r"\.session$": ID}),
@@ -74,13 +73,15 @@ _SAMPLES = (
     Sample(M.ACL_AUTH_METHOD_SET),
     Sample(M.ACL_BINDING_RULE_SET),
     Sample(M.ACL_TOKEN_SET, omitted=r"cas$|from_replication|tokens\.type$"),
-    Sample(M.CONNECT_CA, {"^op$": "set-roots-config", "^index$": 0, r"^config$": None}, r"^\.index|config\.modify"),
+    Sample(M.CONNECT_CA, {"^op$": "set-roots-config", "^config$": None}, r"^\.index|config\.modify"),
     Sample(M.CONNECT_CA, {"^op$": "set-provider-state"}),
     Sample(M.FEDERATION_STATE, {"^op$": "upsert", "sidecar_service": {"Name": "x"}}),
     _entry(c.PROXY_DEFAULTS, _GLOBAL),
     _entry(c.SERVICE_DEFAULTS, {"mutual_tls_mode": "strict"}),
-    _entry(c.SERVICE_RESOLVER, {"^name$": "subsets", "default_subset": "key", r"failover.*subset$": ""}, r"\.redirect"),
-    _entry(c.SERVICE_RESOLVER, {"^name$": "moved", r"service$": "subsets", "subset$": "key"}, r"^\.(?!redirect|name|kind)|\.peer$"),
+    _entry(c.SERVICE_RESOLVER, {"^name$": "subsets", "default_subset": "key", r"failover.*subset$": ""},
+           r"\.redirect"),
+    _entry(c.SERVICE_RESOLVER, {"^name$": "moved", r"service$": "subsets", "subset$": "key"},
+           r"^\.(?!redirect|name|kind)|\.peer$"),
     _entry(c.SERVICE_RESOLVER, {"^name$": "peered"}, r"^\.(?!redirect|name|kind)|subset$|datacenter$"),
     _entry(c.SERVICE_SPLITTER, {r"service$": "subsets", "subset$": "key", "weight": 100.0}),
     _entry(c.SERVICE_ROUTER, {r"service$": "subsets", "subset$": "key"}),
@@ -134,7 +135,8 @@ def applied(log: list[bytes]) -> Fsm:
     fsm = Fsm()
     for index, command in enumerate(log, FIRST_INDEX):
         result = fsm.apply(index, command)
-        assert result is not False and not isinstance(result, Exception), (result, command[:80])
+        is_refused = result is False or isinstance(result, Exception)
+        assert not is_refused, (result, command[:80])
     return fsm
 
 

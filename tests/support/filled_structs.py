@@ -40,7 +40,9 @@ def _value(
     match info:
         case inspect.StructType(cls=cls) if cls not in outer:
             fields = {
-                field.name: _value(field.type, f"{path}.{field.name}", given, omitted, (*outer, cls))
+                field.name: _value(
+                    field.type, f"{path}.{field.name}", given, omitted, (*outer, cls)
+                )
                 for field in info.fields
                 if not re.search(omitted, f"{path}.{field.name}")
             }

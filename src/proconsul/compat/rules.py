@@ -25,6 +25,8 @@ these known differences:
   `Hash` of config entries. Our snapshots have upper bounds for them, or Consul derives them in the restore.
 - Copies without effect are not kept exactly: later fields in a catalog row's `SidecarService`, an empty
   `PeerMeta`, and `Ports` in a federation state.
+- When a session sets a check's status, Consul 2.0.4 keeps the check's `ModifyIndex`, and names the session in
+  its output. It also adds `TemplateID` to the templated policies of roles.
 - Whether the capitals of Unicode 13 and later equal their small letters depends on the Go that built Consul.
   Here they do not.
 """

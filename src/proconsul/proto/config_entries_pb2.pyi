@@ -113,7 +113,7 @@ class ConfigEntry(_message.Message):
     def __init__(self, kind: _Optional[_Union[ConfigEntry.Kind, str]] = ..., name: _Optional[str] = ..., indexes: _Optional[_Union[_catalog_pb2.Indexes, _Mapping]] = ..., mesh: _Optional[_Union[Mesh, _Mapping]] = ..., service_resolver: _Optional[_Union[ServiceResolver, _Mapping]] = ..., ingress_gateway: _Optional[_Union[IngressGateway, _Mapping]] = ..., service_intentions: _Optional[_Union[ServiceIntentions, _Mapping]] = ..., service_defaults: _Optional[_Union[ServiceDefaults, _Mapping]] = ..., api_gateway: _Optional[_Union[_edge_pb2.Gateway, _Mapping]] = ..., bound_api_gateway: _Optional[_Union[_edge_pb2.BoundGateway, _Mapping]] = ..., tcp_route: _Optional[_Union[_edge_pb2.TcpRoute, _Mapping]] = ..., http_route: _Optional[_Union[_edge_pb2.HttpRoute, _Mapping]] = ..., inline_certificate: _Optional[_Union[_edge_pb2.InlineCertificate, _Mapping]] = ..., jwt_provider: _Optional[_Union[JwtProvider, _Mapping]] = ...) -> None: ...
 
 class Mesh(_message.Message):
-    __slots__ = ("transparent_proxy", "tls", "http", "meta", "peering", "allow_enabling_permissive_mutual_tls", "hash")
+    __slots__ = ("transparent_proxy", "tls", "http", "meta", "peering", "allow_enabling_permissive_mutual_tls", "hash", "validate_clusters")
     class MetaEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -128,6 +128,7 @@ class Mesh(_message.Message):
     PEERING_FIELD_NUMBER: _ClassVar[int]
     ALLOW_ENABLING_PERMISSIVE_MUTUAL_TLS_FIELD_NUMBER: _ClassVar[int]
     HASH_FIELD_NUMBER: _ClassVar[int]
+    VALIDATE_CLUSTERS_FIELD_NUMBER: _ClassVar[int]
     transparent_proxy: MeshTransparent
     tls: MeshTLS
     http: MeshHTTP
@@ -135,7 +136,8 @@ class Mesh(_message.Message):
     peering: MeshPeering
     allow_enabling_permissive_mutual_tls: bool
     hash: int
-    def __init__(self, transparent_proxy: _Optional[_Union[MeshTransparent, _Mapping]] = ..., tls: _Optional[_Union[MeshTLS, _Mapping]] = ..., http: _Optional[_Union[MeshHTTP, _Mapping]] = ..., meta: _Optional[_Mapping[str, str]] = ..., peering: _Optional[_Union[MeshPeering, _Mapping]] = ..., allow_enabling_permissive_mutual_tls: _Optional[bool] = ..., hash: _Optional[int] = ...) -> None: ...
+    validate_clusters: bool
+    def __init__(self, transparent_proxy: _Optional[_Union[MeshTransparent, _Mapping]] = ..., tls: _Optional[_Union[MeshTLS, _Mapping]] = ..., http: _Optional[_Union[MeshHTTP, _Mapping]] = ..., meta: _Optional[_Mapping[str, str]] = ..., peering: _Optional[_Union[MeshPeering, _Mapping]] = ..., allow_enabling_permissive_mutual_tls: _Optional[bool] = ..., hash: _Optional[int] = ..., validate_clusters: _Optional[bool] = ...) -> None: ...
 
 class MeshTransparent(_message.Message):
     __slots__ = ("mesh_destinations_only",)
@@ -465,18 +467,24 @@ class Headers(_message.Message):
     def __init__(self, add: _Optional[_Mapping[str, str]] = ..., set: _Optional[_Mapping[str, str]] = ..., remove: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Outliers(_message.Message):
-    __slots__ = ("interval", "max_failures", "enforcing_consecutive_5xx", "max_ejection_percent", "base_ejection_time")
+    __slots__ = ("interval", "max_failures", "enforcing_consecutive_5xx", "max_ejection_percent", "base_ejection_time", "enforcing_consecutive_gateway_failure", "consecutive_5xx", "consecutive_gateway_failure")
     INTERVAL_FIELD_NUMBER: _ClassVar[int]
     MAX_FAILURES_FIELD_NUMBER: _ClassVar[int]
     ENFORCING_CONSECUTIVE_5XX_FIELD_NUMBER: _ClassVar[int]
     MAX_EJECTION_PERCENT_FIELD_NUMBER: _ClassVar[int]
     BASE_EJECTION_TIME_FIELD_NUMBER: _ClassVar[int]
+    ENFORCING_CONSECUTIVE_GATEWAY_FAILURE_FIELD_NUMBER: _ClassVar[int]
+    CONSECUTIVE_5XX_FIELD_NUMBER: _ClassVar[int]
+    CONSECUTIVE_GATEWAY_FAILURE_FIELD_NUMBER: _ClassVar[int]
     interval: _duration_pb2.Duration
     max_failures: int
     enforcing_consecutive_5xx: int
     max_ejection_percent: int
     base_ejection_time: _duration_pb2.Duration
-    def __init__(self, interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., max_failures: _Optional[int] = ..., enforcing_consecutive_5xx: _Optional[int] = ..., max_ejection_percent: _Optional[int] = ..., base_ejection_time: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    enforcing_consecutive_gateway_failure: int
+    consecutive_5xx: int
+    consecutive_gateway_failure: int
+    def __init__(self, interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., max_failures: _Optional[int] = ..., enforcing_consecutive_5xx: _Optional[int] = ..., max_ejection_percent: _Optional[int] = ..., base_ejection_time: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., enforcing_consecutive_gateway_failure: _Optional[int] = ..., consecutive_5xx: _Optional[int] = ..., consecutive_gateway_failure: _Optional[int] = ...) -> None: ...
 
 class ServiceIntentions(_message.Message):
     __slots__ = ("sources", "meta", "jwt", "hash")
@@ -557,7 +565,7 @@ class HTTPPermission(_message.Message):
     def __init__(self, path_exact: _Optional[str] = ..., path_prefix: _Optional[str] = ..., path_regex: _Optional[str] = ..., header: _Optional[_Iterable[_Union[HeaderPermission, _Mapping]]] = ..., methods: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class HeaderPermission(_message.Message):
-    __slots__ = ("name", "present", "exact", "prefix", "suffix", "regex", "invert")
+    __slots__ = ("name", "present", "exact", "prefix", "suffix", "regex", "invert", "contains", "ignore_case")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PRESENT_FIELD_NUMBER: _ClassVar[int]
     EXACT_FIELD_NUMBER: _ClassVar[int]
@@ -565,6 +573,8 @@ class HeaderPermission(_message.Message):
     SUFFIX_FIELD_NUMBER: _ClassVar[int]
     REGEX_FIELD_NUMBER: _ClassVar[int]
     INVERT_FIELD_NUMBER: _ClassVar[int]
+    CONTAINS_FIELD_NUMBER: _ClassVar[int]
+    IGNORE_CASE_FIELD_NUMBER: _ClassVar[int]
     name: str
     present: bool
     exact: str
@@ -572,7 +582,9 @@ class HeaderPermission(_message.Message):
     suffix: str
     regex: str
     invert: bool
-    def __init__(self, name: _Optional[str] = ..., present: _Optional[bool] = ..., exact: _Optional[str] = ..., prefix: _Optional[str] = ..., suffix: _Optional[str] = ..., regex: _Optional[str] = ..., invert: _Optional[bool] = ...) -> None: ...
+    contains: str
+    ignore_case: bool
+    def __init__(self, name: _Optional[str] = ..., present: _Optional[bool] = ..., exact: _Optional[str] = ..., prefix: _Optional[str] = ..., suffix: _Optional[str] = ..., regex: _Optional[str] = ..., invert: _Optional[bool] = ..., contains: _Optional[str] = ..., ignore_case: _Optional[bool] = ...) -> None: ...
 
 class JWT(_message.Message):
     __slots__ = ("providers",)
@@ -597,7 +609,7 @@ class Claim(_message.Message):
     def __init__(self, path: _Optional[_Iterable[str]] = ..., value: _Optional[str] = ...) -> None: ...
 
 class ServiceDefaults(_message.Message):
-    __slots__ = ("protocol", "mode", "transparent_proxy", "mesh_gateway", "expose", "external_sni", "upstream_config", "destination", "max_inbound_connections", "local_connect_timeout_ms", "local_request_timeout_ms", "balance_inbound_connections", "meta", "envoy_extensions", "mutual_tls_mode", "hash")
+    __slots__ = ("protocol", "mode", "transparent_proxy", "mesh_gateway", "expose", "external_sni", "upstream_config", "destination", "max_inbound_connections", "local_connect_timeout_ms", "local_request_timeout_ms", "balance_inbound_connections", "meta", "envoy_extensions", "mutual_tls_mode", "hash", "max_request_headers_kb")
     class MetaEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -621,6 +633,7 @@ class ServiceDefaults(_message.Message):
     ENVOY_EXTENSIONS_FIELD_NUMBER: _ClassVar[int]
     MUTUAL_TLS_MODE_FIELD_NUMBER: _ClassVar[int]
     HASH_FIELD_NUMBER: _ClassVar[int]
+    MAX_REQUEST_HEADERS_KB_FIELD_NUMBER: _ClassVar[int]
     protocol: str
     mode: ProxyMode
     transparent_proxy: _catalog_pb2.Transparent
@@ -637,7 +650,8 @@ class ServiceDefaults(_message.Message):
     envoy_extensions: _containers.RepeatedCompositeFieldContainer[_catalog_pb2.Extension]
     mutual_tls_mode: MutualTLSMode
     hash: int
-    def __init__(self, protocol: _Optional[str] = ..., mode: _Optional[_Union[ProxyMode, str]] = ..., transparent_proxy: _Optional[_Union[_catalog_pb2.Transparent, _Mapping]] = ..., mesh_gateway: _Optional[_Union[GatewayMode, _Mapping]] = ..., expose: _Optional[_Union[_catalog_pb2.Expose, _Mapping]] = ..., external_sni: _Optional[str] = ..., upstream_config: _Optional[_Union[Upstreams, _Mapping]] = ..., destination: _Optional[_Union[Destination, _Mapping]] = ..., max_inbound_connections: _Optional[int] = ..., local_connect_timeout_ms: _Optional[int] = ..., local_request_timeout_ms: _Optional[int] = ..., balance_inbound_connections: _Optional[str] = ..., meta: _Optional[_Mapping[str, str]] = ..., envoy_extensions: _Optional[_Iterable[_Union[_catalog_pb2.Extension, _Mapping]]] = ..., mutual_tls_mode: _Optional[_Union[MutualTLSMode, str]] = ..., hash: _Optional[int] = ...) -> None: ...
+    max_request_headers_kb: int
+    def __init__(self, protocol: _Optional[str] = ..., mode: _Optional[_Union[ProxyMode, str]] = ..., transparent_proxy: _Optional[_Union[_catalog_pb2.Transparent, _Mapping]] = ..., mesh_gateway: _Optional[_Union[GatewayMode, _Mapping]] = ..., expose: _Optional[_Union[_catalog_pb2.Expose, _Mapping]] = ..., external_sni: _Optional[str] = ..., upstream_config: _Optional[_Union[Upstreams, _Mapping]] = ..., destination: _Optional[_Union[Destination, _Mapping]] = ..., max_inbound_connections: _Optional[int] = ..., local_connect_timeout_ms: _Optional[int] = ..., local_request_timeout_ms: _Optional[int] = ..., balance_inbound_connections: _Optional[str] = ..., meta: _Optional[_Mapping[str, str]] = ..., envoy_extensions: _Optional[_Iterable[_Union[_catalog_pb2.Extension, _Mapping]]] = ..., mutual_tls_mode: _Optional[_Union[MutualTLSMode, str]] = ..., hash: _Optional[int] = ..., max_request_headers_kb: _Optional[int] = ...) -> None: ...
 
 class GatewayMode(_message.Message):
     __slots__ = ("mode",)

@@ -20,6 +20,7 @@ from proconsul.compat.releases import (
 )
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.mesh import requests as m
+from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, LOCAL_KINDS
 from proconsul.domain.mesh.intentions.types import FORMAT_ENTRIES, FORMAT_KEY
 from proconsul.domain.options import DCSpecificRequest
@@ -27,12 +28,14 @@ from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.server.capabilities.callers import ConsulCallers
+from proconsul.server.grpc.messages import encode_update
+from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.state.portability import oldest_reader, unshareable
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from tests.support.blocking import run_blocking
 from tests.support.every_field import as_saved_for, leaves
-from tests.support.later_rows import ENTRIES
+from tests.support.later_rows import ENTRIES, INTENTIONS
 from tests.unit.mesh.intentions.test_intention_entries import Server
 
 CURVES = {"Kind": "mesh", "TLS": {"Incoming": {"ECDHCurves": ["X25519"]}}}
@@ -117,6 +120,14 @@ def test_a_snapshot_keeps_its_guard_for_a_field_that_it_lacks() -> None:
     assert b"dropped-capabilities" in b"".join(server.fsm.snapshot(CONSUL_2_0_4))
 
 
+@pytest.mark.parametrize("reader", [CONSUL_2_0_4, CONSUL_1_16])
+def test_only_it_gets_the_real_rows_in_a_subscription(reader: Release) -> None:
+    subject = Subject(Topic.CONFIG_ENTRIES, kind="service-intentions", reader=reader)
+    event = encode_update(subject, from_map(INTENTIONS), is_delete=False)
+    as_consul_sends = b"\x0a\x06x-team\x42\x03ops\x48\x01"
+    assert (as_consul_sends in event) == (b"x-team" in event) == (reader is CONSUL_2_0_4)
+
+
 @pytest.mark.parametrize("version", ["", "2", "2.0.3", "2.1.0", "1.22.0", "2.0.4+ent", "2.0.4\n"])
 def test_no_snapshot_is_saved_for_an_untested_version(version: str) -> None:
     with pytest.raises(ProconsulError, match=r"name 2\.0\.4"):
@@ -143,11 +154,14 @@ def test_only_it_gets_the_real_rows_as_a_secondary(
 
 
 @pytest.mark.parametrize(
-    ("builds", "is_real"), [(["2.0.4:"], True), (["1.16.4:"], False), (["2.0.4:", "1.16.4:"], False), ([], False)]
+    ("builds", "is_real"),
+    [(["2.0.4:"], True), (["1.16.4:"], False), (["2.0.4:", "1.16.4:"], False), ([], False)],
 )
 def test_only_it_gets_the_real_rows_as_a_client(builds: list[str], is_real: bool) -> None:
     server = with_later_entries()
-    members = [Member("c", ("10.0.0.9", 8301), {"build": tag}, MemberStatus.ALIVE) for tag in builds]
+    members = [
+        Member("c", ("10.0.0.9", 8301), {"build": tag}, MemberStatus.ALIVE) for tag in builds
+    ]
     members.append(Member("other", ("10.0.0.8", 8301), {"build": "2.0.4:"}, MemberStatus.ALIVE))
     server.replicas.callers = ConsulCallers(server.router, lambda: members)
 

@@ -1,6 +1,6 @@
 """Converts between the event publisher's types and the messages of Consul's `Subscribe`.
 
-The messages have no fields from after Consul 1.16. A source of intentions that needs one is sent as `deny`.
+A source of intentions is sent as `deny` if the messages or the subscriber lack one of its conditions.
 The topics of Enterprise are empty.
 """
 
@@ -9,7 +9,7 @@ from typing import Any
 
 from proconsul.domain.base import encode
 from proconsul.domain.mesh.config_entries.kinds import BOUND_API_GATEWAY, SERVICE_INTENTIONS
-from proconsul.domain.mesh.intentions.entries import entry_without_datacenters
+from proconsul.domain.mesh.intentions.entries import for_consul
 from proconsul.proto import subscribe_pb2, valid_utf8
 from proconsul.proto.config_entries_pb2 import ConfigEntry, Permission
 from proconsul.rpc.grpc.call import GrpcError, Status
@@ -122,7 +122,7 @@ def encode_update(subject: Subject, row: Any, index: int = 0, *, is_delete: bool
     else:
         event.config_entry.is_delete = is_delete
         if subject.kind == SERVICE_INTENTIONS:
-            row = entry_without_datacenters(row)
+            row = for_consul(row, subject.reader)
         elif subject.kind == BOUND_API_GATEWAY and row.services:
             row = replace(row, services={key.name: routes for key, routes in row.services.items()})
         _fill_entry(event.config_entry.entry, subject.kind, unpack_text(encode(row)))

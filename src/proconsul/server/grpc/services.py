@@ -11,6 +11,7 @@ from google.protobuf.message import Message
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
+from proconsul.domain.mesh.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.domain.operator.types import TransferLeaderRequest
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.net.stream import PushStream
@@ -90,6 +91,9 @@ class GrpcServices:
             yield [*reset, messages.end_of_snapshot(1)]
             await asyncio.Event().wait()
             return
+        if subject.kind == SERVICE_INTENTIONS:
+            reader = self._context.replicas.callers.agent_at(call.peer.address)
+            subject = subject._replace(reader=reader)
         if datacenter in {"", self._context.datacenter}:
             events = local_events(self._publisher, subject, token, index)
         else:

@@ -8,6 +8,7 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from proconsul.acl.filtering import readable_services, sees_service
+from proconsul.compat.releases import CONSUL_1_16, Release
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.consul_gateways import GATEWAY_ENTRIES, gateways_for_consul
 from proconsul.domain.mesh.called_sites import entry_enforced_in
@@ -45,6 +46,8 @@ class Subject(NamedTuple):
     """For the topics of health: the peer from which the service is imported."""
     is_of_group: bool = False
     """True if the instances come from several datacenters, in which nodes may have equal names."""
+    reader: Release = CONSUL_1_16
+    """For intentions: the release of the subscriber, which gets denials for what it would misread."""
 
     @property
     def is_health(self) -> bool:
