@@ -27,6 +27,7 @@ from proconsul.state.fsm import Fsm
 from proconsul.state.restore import row_type_of, split_records
 from proconsul.state.table import TABLES
 from proconsul.wire.gotime import ZERO_TIME_NS, encode_time
+from proconsul.wire.msgpack import unpack_large
 from tests.support.filled_structs import filled
 
 ID = "abcdef01-0000-4000-8000-00000000000a"
@@ -151,17 +152,20 @@ class Leaf(NamedTuple):
 
 def leaves(state: bytes) -> set[Leaf]:
     """Returns the values in the records of a snapshot, as Consul reads them."""
-    records = [record for batch in split_records([state]) for record in batch][1:]
     found: set[Leaf] = set()
-    for record in records:
+    for name, body, type_ in _rows(state):
+        found.update(_leaves(name, decode(body, type_), getattr(type_, "NEEDS", Capability.NONE)))
+    return found
+
+
+def _rows(state: bytes) -> Iterator[tuple[str, bytes, Any]]:
+    """Yields the kind or type of each row, its encoding and its struct."""
+    for record in [record for batch in split_records([state]) for record in batch][1:]:
         if record[0] == M.CONFIG_ENTRY:
             _, kind, body = open_request(record[1:])
-            found.update(
-                _leaves(kind, decode(body, c.ENTRY_TYPES[kind]), c.ENTRY_TYPES[kind].NEEDS)
-            )
+            yield kind, body, c.ENTRY_TYPES[kind]
         elif type_ := _row_type(record[0]):
-            found.update(_leaves(M(record[0]).name, decode(record[1:], type_), Capability.NONE))
-    return found
+            yield M(record[0]).name, record[1:], type_
 
 
 def _row_type(number: int) -> Any:
@@ -185,6 +189,29 @@ def _leaves(path: str, value: Any, needs: Capability) -> Iterator[Leaf]:
             yield Leaf(path, repr(msgpack.unpackb(bytes(value), raw=True)), needs)
     elif value:
         yield Leaf(path, repr(value), needs)
+
+
+def undeclared(state: bytes) -> set[str]:
+    """Returns the fields in a snapshot of Consul that our structs lack. Go writes the empty ones, too."""
+    found: set[str] = set()
+    for _, body, type_ in _rows(state):
+        found.update(_undeclared(decode(body, type_), unpack_large(body)))
+    return found
+
+
+def _undeclared(row: Any, encoded: Any) -> Iterator[str]:
+    if isinstance(row, Struct):
+        names = {field.encode_name: field.name for field in declared_fields(type(row))}
+        for key, value in encoded.items() if isinstance(encoded, dict) else ():
+            if name := names.get(key.decode()):
+                yield from _undeclared(getattr(row, name), value)
+            else:
+                yield f"{type(row).__name__}.{key.decode()}"
+    elif row and isinstance(row, list | tuple) and isinstance(encoded, list):
+        yield from _undeclared(row[0], encoded[0])
+    elif isinstance(row, dict):
+        for pair in zip(row.values(), encoded.values(), strict=False):
+            yield from _undeclared(*pair)
 
 
 def miscredited(release: Release, ours: bytes, theirs: bytes) -> dict[str, list[str]]:

@@ -27,6 +27,8 @@ these known differences:
   `PeerMeta`, and `Ports` in a federation state.
 - When a session sets a check's status, Consul 2.0.4 keeps the check's `ModifyIndex`, and names the session in
   its output. It also adds `TemplateID` to the templated policies of roles.
+- Consul 2.0.4 stores a proxy's `LocalServicePorts` and `DestinationPort`, which only Enterprise uses. We
+  drop them.
 - Whether the capitals of Unicode 13 and later equal their small letters depends on the Go that built Consul.
   Here they do not.
 """

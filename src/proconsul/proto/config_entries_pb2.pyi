@@ -55,7 +55,7 @@ LOCAL: MeshGatewayMode
 REMOTE: MeshGatewayMode
 
 class ConfigEntry(_message.Message):
-    __slots__ = ("kind", "name", "indexes", "mesh", "service_resolver", "ingress_gateway", "service_intentions", "service_defaults", "api_gateway", "bound_api_gateway", "tcp_route", "http_route", "inline_certificate", "jwt_provider")
+    __slots__ = ("kind", "name", "indexes", "mesh", "service_resolver", "ingress_gateway", "service_intentions", "service_defaults", "api_gateway", "bound_api_gateway", "tcp_route", "http_route", "inline_certificate", "jwt_provider", "file_system_certificate")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         UNKNOWN: _ClassVar[ConfigEntry.Kind]
@@ -70,6 +70,7 @@ class ConfigEntry(_message.Message):
         HTTP_ROUTE: _ClassVar[ConfigEntry.Kind]
         TCP_ROUTE: _ClassVar[ConfigEntry.Kind]
         JWT_PROVIDER: _ClassVar[ConfigEntry.Kind]
+        FILE_SYSTEM_CERTIFICATE: _ClassVar[ConfigEntry.Kind]
     UNKNOWN: ConfigEntry.Kind
     MESH: ConfigEntry.Kind
     SERVICE_RESOLVER: ConfigEntry.Kind
@@ -82,6 +83,7 @@ class ConfigEntry(_message.Message):
     HTTP_ROUTE: ConfigEntry.Kind
     TCP_ROUTE: ConfigEntry.Kind
     JWT_PROVIDER: ConfigEntry.Kind
+    FILE_SYSTEM_CERTIFICATE: ConfigEntry.Kind
     KIND_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     INDEXES_FIELD_NUMBER: _ClassVar[int]
@@ -96,6 +98,7 @@ class ConfigEntry(_message.Message):
     HTTP_ROUTE_FIELD_NUMBER: _ClassVar[int]
     INLINE_CERTIFICATE_FIELD_NUMBER: _ClassVar[int]
     JWT_PROVIDER_FIELD_NUMBER: _ClassVar[int]
+    FILE_SYSTEM_CERTIFICATE_FIELD_NUMBER: _ClassVar[int]
     kind: ConfigEntry.Kind
     name: str
     indexes: _catalog_pb2.Indexes
@@ -110,7 +113,8 @@ class ConfigEntry(_message.Message):
     http_route: _edge_pb2.HttpRoute
     inline_certificate: _edge_pb2.InlineCertificate
     jwt_provider: JwtProvider
-    def __init__(self, kind: _Optional[_Union[ConfigEntry.Kind, str]] = ..., name: _Optional[str] = ..., indexes: _Optional[_Union[_catalog_pb2.Indexes, _Mapping]] = ..., mesh: _Optional[_Union[Mesh, _Mapping]] = ..., service_resolver: _Optional[_Union[ServiceResolver, _Mapping]] = ..., ingress_gateway: _Optional[_Union[IngressGateway, _Mapping]] = ..., service_intentions: _Optional[_Union[ServiceIntentions, _Mapping]] = ..., service_defaults: _Optional[_Union[ServiceDefaults, _Mapping]] = ..., api_gateway: _Optional[_Union[_edge_pb2.Gateway, _Mapping]] = ..., bound_api_gateway: _Optional[_Union[_edge_pb2.BoundGateway, _Mapping]] = ..., tcp_route: _Optional[_Union[_edge_pb2.TcpRoute, _Mapping]] = ..., http_route: _Optional[_Union[_edge_pb2.HttpRoute, _Mapping]] = ..., inline_certificate: _Optional[_Union[_edge_pb2.InlineCertificate, _Mapping]] = ..., jwt_provider: _Optional[_Union[JwtProvider, _Mapping]] = ...) -> None: ...
+    file_system_certificate: _edge_pb2.InlineCertificate
+    def __init__(self, kind: _Optional[_Union[ConfigEntry.Kind, str]] = ..., name: _Optional[str] = ..., indexes: _Optional[_Union[_catalog_pb2.Indexes, _Mapping]] = ..., mesh: _Optional[_Union[Mesh, _Mapping]] = ..., service_resolver: _Optional[_Union[ServiceResolver, _Mapping]] = ..., ingress_gateway: _Optional[_Union[IngressGateway, _Mapping]] = ..., service_intentions: _Optional[_Union[ServiceIntentions, _Mapping]] = ..., service_defaults: _Optional[_Union[ServiceDefaults, _Mapping]] = ..., api_gateway: _Optional[_Union[_edge_pb2.Gateway, _Mapping]] = ..., bound_api_gateway: _Optional[_Union[_edge_pb2.BoundGateway, _Mapping]] = ..., tcp_route: _Optional[_Union[_edge_pb2.TcpRoute, _Mapping]] = ..., http_route: _Optional[_Union[_edge_pb2.HttpRoute, _Mapping]] = ..., inline_certificate: _Optional[_Union[_edge_pb2.InlineCertificate, _Mapping]] = ..., jwt_provider: _Optional[_Union[JwtProvider, _Mapping]] = ..., file_system_certificate: _Optional[_Union[_edge_pb2.InlineCertificate, _Mapping]] = ...) -> None: ...
 
 class Mesh(_message.Message):
     __slots__ = ("transparent_proxy", "tls", "http", "meta", "peering", "allow_enabling_permissive_mutual_tls", "hash", "validate_clusters")

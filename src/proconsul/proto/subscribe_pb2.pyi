@@ -26,6 +26,7 @@ class Topic(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     INLINE_CERTIFICATE: _ClassVar[Topic]
     BOUND_API_GATEWAY: _ClassVar[Topic]
     JWT_PROVIDER: _ClassVar[Topic]
+    FILE_SYSTEM_CERTIFICATE: _ClassVar[Topic]
 UNKNOWN: Topic
 HEALTH: Topic
 CONNECT: Topic
@@ -41,6 +42,7 @@ HTTP_ROUTE: Topic
 INLINE_CERTIFICATE: Topic
 BOUND_API_GATEWAY: Topic
 JWT_PROVIDER: Topic
+FILE_SYSTEM_CERTIFICATE: Topic
 
 class SubscribeRequest(_message.Message):
     __slots__ = ("topic", "key", "token", "index", "datacenter", "namespace", "partition", "peer", "wildcard_subject", "named_subject")

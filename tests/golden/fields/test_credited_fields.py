@@ -17,6 +17,22 @@ from tests.interop.replica_support import differences
 from tests.support import every_field
 
 LATER = CONSUL_2_0_4.capabilities & ~CONSUL_1_16.capabilities
+DERIVED_OR_ENTERPRISE = (
+    ".Hash",
+    ".Protocol",
+    ".TemplateID",
+    ".Namespace",
+    ".Partition",
+    ".SamenessGroup",
+)
+LACKING = {
+    # Config entries keep these, and report them as without effect.
+    "HTTPFilters.ExtProc", "HTTPService.TLS", "TCPService.TLS", "ServiceConfigEntry.RateLimits",
+    "ProxyConfigEntry.FailoverPolicy", "ProxyConfigEntry.PrioritizeByLocality",
+    "ServiceResolverConfigEntry.PrioritizeByLocality", "ServiceResolverFailover.Policy",
+    # The catalog drops these. Several ports in the mesh are a feature of Enterprise.
+    "ConnectProxyConfig.LocalServicePorts", "Upstream.DestinationPort",
+}  # fmt: skip
 
 
 def recording(name: str) -> Any:
@@ -45,6 +61,11 @@ def test_each_credited_kind_and_capability_was_tried() -> None:
     for leaf in every_field.leaves(recording("every_field")[0]):
         shown |= leaf.needs
     assert LATER in shown
+
+
+def test_it_stores_no_field_that_we_lack_without_a_reason() -> None:
+    found = every_field.undeclared(recording("every_field")[1])
+    assert {name for name in found if not name.endswith(DERIVED_OR_ENTERPRISE)} == LACKING
 
 
 def test_replaying_its_log_gives_its_snapshot(led_by_consul: tuple[Fsm, bytes]) -> None:

@@ -25,17 +25,20 @@ from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, LOCAL_KINDS
 from proconsul.domain.mesh.intentions.types import FORMAT_ENTRIES, FORMAT_KEY
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.proto.subscribe_pb2 import SubscribeRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.server.capabilities.callers import ConsulCallers
-from proconsul.server.grpc.messages import encode_update
+from proconsul.server.grpc.messages import encode_update, subject_of
 from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.state.portability import oldest_reader, unshareable
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from tests.support.blocking import run_blocking
 from tests.support.every_field import as_saved_for, leaves
-from tests.support.later_rows import ENTRIES, INTENTIONS
+from tests.support.grpc_support import message
+from tests.support.later_rows import CERTIFICATE, ENTRIES, INTENTIONS
+from tests.support.protobuf_wire import ProtoReader
 from tests.unit.mesh.intentions.test_intention_entries import Server
 
 CURVES = {"Kind": "mesh", "TLS": {"Incoming": {"ECDHCurves": ["X25519"]}}}
@@ -126,6 +129,25 @@ def test_only_it_gets_the_real_rows_in_a_subscription(reader: Release) -> None:
     event = encode_update(subject, from_map(INTENTIONS), is_delete=False)
     as_consul_sends = b"\x0a\x06x-team\x42\x03ops\x48\x01"
     assert (as_consul_sends in event) == (b"x-team" in event) == (reader is CONSUL_2_0_4)
+
+
+@pytest.mark.parametrize("reader", [CONSUL_2_0_4, CONSUL_1_16])
+def test_only_it_gets_the_listeners_of_a_gateway_with_files(reader: Release) -> None:
+    server = Server()
+    files = {"Certificates": [{"Kind": CERTIFICATE["Kind"], "Name": "files"}]}
+    listener = {"Name": "web", "Port": 443, "Protocol": "http", "TLS": files}
+    server.write({"Kind": "api-gateway", "Name": "edge", "Listeners": [listener]})
+    subject = Subject(Topic.CONFIG_ENTRIES, kind="api-gateway", reader=reader)
+    rows = run_to_completion(subject.query(server.store)).value
+    assert bool(rows["edge"].listeners) == (reader is CONSUL_2_0_4)
+
+
+def test_a_certificate_in_files_is_streamed_as_it_does() -> None:
+    subject = subject_of(SubscribeRequest.FromString(message({1: 18, 9: True})))
+    assert subject
+    event = encode_update(subject, from_map(CERTIFICATE), is_delete=False)
+    entry = ProtoReader(ProtoReader(ProtoReader(event).data(11)).data(2))
+    assert (entry.integer(1), entry.data(18)) == (14, message({2: "/tls/cert", 3: "/tls/key"}))
 
 
 @pytest.mark.parametrize("version", ["", "2", "2.0.3", "2.1.0", "1.22.0", "2.0.4+ent", "2.0.4\n"])

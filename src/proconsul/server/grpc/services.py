@@ -11,6 +11,7 @@ from google.protobuf.message import Message
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
+from proconsul.domain.consul_gateways import GATEWAY_ENTRIES
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.domain.operator.types import TransferLeaderRequest
 from proconsul.domain.options import QueryMeta, QueryOptions
@@ -91,7 +92,7 @@ class GrpcServices:
             yield [*reset, messages.end_of_snapshot(1)]
             await asyncio.Event().wait()
             return
-        if subject.kind == SERVICE_INTENTIONS:
+        if subject.kind in (SERVICE_INTENTIONS, *GATEWAY_ENTRIES):
             reader = self._context.replicas.callers.agent_at(call.peer.address)
             subject = subject._replace(reader=reader)
         if datacenter in {"", self._context.datacenter}:

@@ -12,6 +12,7 @@ from proconsul.compat.releases import CONSUL_1_16, Release
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.consul_gateways import GATEWAY_ENTRIES, gateways_for_consul
 from proconsul.domain.mesh.called_sites import entry_enforced_in
+from proconsul.domain.mesh.config_entries.certificates import FileSystemCertificateConfigEntry
 from proconsul.domain.mesh.config_entries.kinds import (
     INLINE_CERTIFICATE,
     SERVICE_INTENTIONS,
@@ -47,7 +48,7 @@ class Subject(NamedTuple):
     is_of_group: bool = False
     """True if the instances come from several datacenters, in which nodes may have equal names."""
     reader: Release = CONSUL_1_16
-    """For intentions: the release of the subscriber, which gets denials for what it would misread."""
+    """For intentions and gateways: the subscriber, which gets nothing that it would misread."""
 
     @property
     def is_health(self) -> bool:
@@ -82,7 +83,9 @@ class Subject(NamedTuple):
         elif self.kind == SERVICE_INTENTIONS and datacenter:
             index, rows, watch = _enforced(store, datacenter, QueryResult(index, rows, watch))
         elif self.kind in GATEWAY_ENTRIES:  # only Consul's agents subscribe to config entries
-            rows = gateways_for_consul(rows, stored, reads_files=False)
+            # The messages have no later restrictions of gateways, whatever the subscriber could read.
+            reads_files = self.reader.has(FileSystemCertificateConfigEntry.NEEDS)
+            rows = gateways_for_consul(rows, stored, reads_files=reads_files)
         return QueryResult(index, {row.name: row for row in rows}, watch)
 
     def visibility(self, authorizer: Authorizer) -> Callable[[Any], bool]:
