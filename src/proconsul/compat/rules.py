@@ -29,6 +29,8 @@ these known differences:
   its output. It also adds `TemplateID` to the templated policies of roles.
 - Consul 2.0.4 stores a proxy's `LocalServicePorts` and `DestinationPort`, which only Enterprise uses. We
   drop them.
+- Consul 2.0.4 drops a change of only the order or the `Default` of `Ports`. It sorts manual virtual IPs, so
+  our leader proposes only sorted sets that differ. Its hash of a token lacks `Name`, but leaders set it.
 - Whether the capitals of Unicode 13 and later equal their small letters depends on the Go that built Consul.
   Here they do not.
 """
