@@ -163,6 +163,10 @@ async def _rpc(address: tuple[str, int], method: str, **request: Any) -> bytes:
     return response.body
 
 
+RECORDED_KINDS = [kind for kind in KINDS if kind != "file-system-certificate"]
+"""Those that Consul 1.16 streams."""
+
+
 async def record(
     address: tuple[str, int], put: Callable[[str, Any], Any], rows: int
 ) -> dict[str, Any]:
@@ -180,7 +184,9 @@ async def record(
         await _rpc(address, "Catalog.Register", NodeMeta=node.pop("Meta"), **node, **row)
     queries = {"health": (2, "web", "Health.ServiceNodes")}
     queries |= {
-        kind: (topic, _NAMED.get(kind, ""), "ConfigEntry.List") for kind, topic in KINDS.items()
+        kind: (topic, _NAMED.get(kind, ""), "ConfigEntry.List")
+        for kind, topic in KINDS.items()
+        if kind in RECORDED_KINDS
     }
     recording = {}
     async with connected(address) as client:

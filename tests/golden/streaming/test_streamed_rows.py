@@ -16,11 +16,14 @@ from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.util.type_aliases import expand_aliases
 from proconsul.wire.proto_rows import fields_by_key, fill
 from tests.support.protobuf_wire import ProtoReader
-from tests.support.streaming_samples import RECORDING, assert_same_events, body_field
+from tests.support.streaming_samples import (
+    RECORDED_KINDS,
+    RECORDING,
+    assert_same_events,
+    body_field,
+)
 
 NOT_SENT = {
-    # The source is denied instead.
-    "HeaderPermission.Contains", "HeaderPermission.IgnoreCase",
     # The source is left out, or denied in all datacenters.
     "Source.Datacenter",
     # The source arrives as an ordinary one where it applies.
@@ -28,12 +31,11 @@ NOT_SENT = {
     # The proxies of Consul follow no request to disconnect.
     "Mesh.SiteDisconnects",
     # Consul 1.16 lacks these, and drops them from responses in msgpack, too.
-    "Service.Ports", "Mesh.ValidateClusters", "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
-    "ServiceDefaults.MaxRequestHeadersKB", "Listener.MaxRequestHeadersKB",
+    "Service.Ports", "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
+    "Listener.MaxRequestHeadersKB",
     "Filters.RetryFilter", "Filters.TimeoutFilter", "Rule.ResponseFilters", "Backend.ResponseFilters",
     "Gateway.Defaults", "Backend.Limits", "Limits.PassiveHealthCheck", "TLS.ECDHCurves",
-    "Outliers.Consecutive5xx", "Outliers.ConsecutiveGatewayFailure",
-    "Outliers.EnforcingConsecutiveGatewayFailure", "Definition.SessionName",
+    "Definition.SessionName",
     # The gateway is sent without listeners instead.
     "Filters.JWT", "Listener.Default", "Listener.Override", "Gateway.TLS", "ListenerTLS.SDS",
     "Gateway.ExtAuthz", "Filters.ExtAuthz", "HeaderMatch.Invert", "QueryMatch.Invert",
@@ -45,7 +47,7 @@ IN_THE_ENVELOPE = {"Kind", "Name", "CreateIndex", "ModifyIndex"}
 ALWAYS_DEFAULT = {"Namespace", "Partition"}
 
 
-@pytest.mark.parametrize("kind", ["health", *KINDS])
+@pytest.mark.parametrize("kind", ["health", *RECORDED_KINDS])
 def test_rows_are_encoded_as_consul_does(kind: str) -> None:
     assert_same_events(kind, json.loads(RECORDING.read_text())[kind])
 
