@@ -3,12 +3,14 @@
 import asyncio
 
 from proconsul.client import Client
+from proconsul.migration.access import check_access
 from proconsul.migration.differences import check_differences
 from proconsul.migration.edge import check_way_back
 from proconsul.migration.findings import Findings
 from proconsul.migration.handshakes import check_handshakes
 from proconsul.migration.peerings import check_peerings
 from proconsul.migration.running import check_agent, check_servers
+from proconsul.migration.start import check_start
 from proconsul.raft.snapshot_archive import ArchiveError
 from proconsul.runtime.age import AgeIdentities
 from proconsul.runtime.snapshot_memory import SnapshotTooLargeError, memory_errors
@@ -24,9 +26,9 @@ def check_running(
     `paths` and `flags` are the agent's configuration. With `agents_checked`, the operator confirms that the
     other agents have passed.
     """
-    findings = Findings()
+    findings = Findings(is_agent_only=agent_only)
     with error_prefix("Error reading the configuration", OSError):
-        check_agent(findings, client, paths, flags, agent_only=agent_only)
+        check_agent(findings, client, paths, flags)
     if not agent_only:
         with error_prefix("Error reading the snapshot", ArchiveError, OSError):
             check_servers(findings, client)
@@ -66,6 +68,8 @@ def check_saved(
 def _evaluate(findings: Findings, *, agents_checked: bool) -> None:
     findings.check_versions()
     findings.check_other_agents(are_checked=agents_checked)
+    check_start(findings)
+    check_access(findings)
     check_peerings(findings)
     check_differences(findings)
     check_way_back(findings)

@@ -3,11 +3,9 @@
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from proconsul.acl.auth.validators import build_validator
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.catalog.types import MESH_GATEWAY, EnvoyExtension, HealthCheck, NodeService
@@ -17,10 +15,10 @@ from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.kinds import CHAIN_KINDS, ServiceResolverConfigEntry
 from proconsul.domain.mesh.intentions.types import folded
 from proconsul.mesh.config_entries.admission import check_chain_sizes
+from proconsul.migration.access import blank_identities
 from proconsul.migration.findings import Findings
 from proconsul.net.local_addresses import is_routable
-from proconsul.runtime.scope import TaskScope
-from proconsul.state.table import AUTH_METHODS, BINDING_RULES, Table
+from proconsul.state.table import BINDING_RULES, Table
 from proconsul.util.address import is_ip
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
@@ -214,16 +212,11 @@ def sources_in_another_case(findings: Findings) -> Iterator[str]:
 
 def unusable_selectors(findings: Findings) -> Iterator[str]:
     tables = findings.store.tables
-    fields = {}
-    for method in AUTH_METHODS.rows(tables).values():
-        with suppress(ProconsulError):  # the handshakes report it
-            fields[method.name] = type(
-                build_validator(method, TaskScope("unused").spawn).blank.fields
-            )
+    identities = blank_identities(tables)
     for rule in BINDING_RULES.rows(tables).values():
         try:
-            if rule.selector and rule.auth_method in fields:
-                compile_filter(rule.selector, fields[rule.auth_method])
+            if rule.selector and (blank := identities.get(rule.auth_method.lower())):
+                compile_filter(rule.selector, type(blank.fields))
         except FilterError:
             yield f"the selector of binding rule {rule.id}, which would fail all logins"
 

@@ -5,7 +5,6 @@ A test fails if a line of that page has neither a detector here, nor a reason wh
 
 from operator import attrgetter
 
-from proconsul.config.tls import has_open_server_port
 from proconsul.domain.acl import bindings
 from proconsul.domain.acl.claims import lacks_audiences
 from proconsul.domain.acl.raw_envoy import raw_settings_of
@@ -109,12 +108,6 @@ DIFFERENCES = (
     Difference(
         "A JWT auth method with discovery needs BoundAudiences",
         d.rows_where(AUTH_METHODS, lacks_audiences),
-    ),
-    Difference(
-        "A server whose ACLs deny founds no cluster without a word on verify_incoming",
-        lambda findings: (
-            ["verify_incoming"] if findings.config and has_open_server_port(findings.config) else []
-        ),
     ),
     Difference(
         "JWTSupportedAlgs and BoundIssuer apply to every source of keys",

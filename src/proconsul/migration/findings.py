@@ -82,6 +82,10 @@ class Findings(Struct):
     config: AgentConfig | None = None
     is_by_snapshot: bool = False
     """True if the verdict is about the restore of a snapshot, so that no server shares a quorum."""
+    is_agent_only: bool = False
+    """True if the verdict is about one agent, for either kind of migration."""
+    templates: dict[str, str] | None = None
+    """The rules of Consul's templated policies, by name. None if no agent was asked."""
 
     @property
     def has_acls(self) -> bool:
@@ -105,10 +109,16 @@ class Findings(Struct):
     def _lacks(self, feature: str, entries: Iterable[str]) -> None:
         self.missing.setdefault(feature, set()).update(entries)
 
-    def _obstructs_rolling(self, obstacle: str) -> None:
-        if self.is_by_snapshot:
+    def obstructs_rolling(self, obstacle: str) -> None:
+        """Adds a warning instead, unless the verdict is about a datacenter's rolling migration."""
+        if self.is_by_snapshot or self.is_agent_only:
             self.warnings.append(f"This rules out only a rolling migration: {obstacle}")
         else:
+            self.obstacles.append(obstacle)
+
+    def would_not_start(self, reason: object) -> None:
+        """Adds an obstacle, unless another part of the check has found the same."""
+        if (obstacle := f"The agent would not start: {reason}") not in self.obstacles:
             self.obstacles.append(obstacle)
 
     def check_versions(self) -> None:
@@ -126,7 +136,7 @@ class Findings(Struct):
                     f"Consul {version} is Enterprise: change to the community edition first"
                 )
             elif level is Support.REFUSED:
-                self._obstructs_rolling(
+                self.obstructs_rolling(
                     f"Consul {version} is unknown to proconsul, so migrate by snapshot"
                 )
             elif level is Support.UNTESTED:
@@ -184,7 +194,7 @@ class Findings(Struct):
             )
         if versions and (found := run_to_completion(unshareable(tables, release))):
             if release is CONSUL_1_9:
-                self._obstructs_rolling(
+                self.obstructs_rolling(
                     f"Upgrade to Consul 1.16 first, because the state has {found}"
                 )
             else:

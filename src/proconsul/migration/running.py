@@ -19,14 +19,12 @@ from proconsul.util.errors import ProconsulError
 _LEFT = 3
 
 
-def check_agent(
-    findings: Findings, client: Client, paths: list[str], flags: list[str], *, agent_only: bool
-) -> None:
+def check_agent(findings: Findings, client: Client, paths: list[str], flags: list[str]) -> None:
     """Checks the members, and the agent's files. Raises `CommandError` if it cannot be reached, `OSError`."""
     agent = None
     with _reading(findings, "The members"):
         agent = client.agent.info()
-        _check_members(findings, client, agent, needs_wan=not agent_only)
+        _check_members(findings, client, agent)
     findings.check_configuration(paths, flags, _settings_of(agent) if agent else {})
     if not agent or (config := findings.config) is None:
         return
@@ -49,7 +47,7 @@ def check_agent(
             Rehearsal(findings, client, config).run(agent)
             findings.rehearsed = name
     except ProconsulError as error:
-        findings.obstacles.append(f"The agent would not start: {error}")
+        findings.would_not_start(error)
     except OSError as error:
         findings.unchecked.append(f"The data directory could not be read: {error}")
 
@@ -82,6 +80,18 @@ def check_servers(findings: Findings, client: Client) -> None:
         client.send(calls.snapshot.save(), into=archive)
         archive.seek(0)
         findings.check_snapshot(archive)
+    if findings.has_acls:
+        with _reading(findings, "The templates of policies"):
+            findings.templates = _templates(client)
+
+
+def _templates(client: Client) -> dict[str, str]:
+    try:
+        return {name: row.template for name, row in client.acl.templated_policies().items()}
+    except ApiError as error:
+        if error.status not in (401, 404):  # ACLs are off, or this is Consul before 1.17
+            raise
+        return {}
 
 
 @contextmanager
@@ -95,14 +105,12 @@ def _reading(findings: Findings, what: str) -> Iterator[None]:
         findings.unchecked.append(f"{what} could not be read: {reason}")
 
 
-def _check_members(
-    findings: Findings, client: Client, agent: AgentSelf, *, needs_wan: bool
-) -> None:
+def _check_members(findings: Findings, client: Client, agent: AgentSelf) -> None:
     datacenter = agent.config.datacenter
     stats = agent.stats
     for pool in ("lan", "wan"):
         if f"serf_{pool}" not in stats:
-            if needs_wan and len(client.catalog.datacenters()) > 1:
+            if not findings.is_agent_only and len(client.catalog.datacenters()) > 1:
                 findings.unchecked.append(
                     "Only servers know the WAN pool: name one with -http-addr"
                 )

@@ -24,7 +24,6 @@ from proconsul.domain.acl.gateways import needs_existing_gateway
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING, NodeService
-from proconsul.domain.mesh.virtual_ips import DEFAULT_NETWORK
 from proconsul.domain.requirements import unsupported_in_service
 from proconsul.migration.findings import Findings
 from proconsul.runtime import text_file
@@ -151,12 +150,6 @@ class Rehearsal:
                     " restart: let its application report once"
                 )
         asyncio.run(self._probe(probed, running))
-        cidr = self._config.connect.virtual_ip_cidr_v4
-        if self._config.server and cidr not in ("", str(DEFAULT_NETWORK)):
-            self._findings.obstacles.append(
-                "connect.virtual_ip_cidr_v4 has no effect beside a server of Consul, so the servers would"
-                " disagree on virtual IPs: migrate by snapshot"
-            )
         if self._config.acl.enabled:
             self._check_own_tokens()
 

@@ -21,6 +21,7 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.server.config import ServerConfig
 from proconsul.server.lifecycle.takeover import raft_directory
 from proconsul.server.standing.disk import JOIN_ONLY_FILE
+from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import host_port
 from proconsul.util.defaults import BOOTSTRAP_ONCE_FILE
 from proconsul.util.errors import ConfigError, ProconsulError
@@ -66,7 +67,7 @@ async def bootstrap_alone(
     await bootstrap([RaftPeer(Suffrage.VOTER, config.identity.node_id, address)])
 
 
-def founding_refusal(config: ServerConfig) -> ConfigError | None:
+def founding_refusal(config: AgentConfig) -> ConfigError | None:
     """Returns the error that stops a server from beginning a cluster that any host could take over.
 
     HashiCorp's Helm chart writes that configuration itself, and its servers only report a finding.

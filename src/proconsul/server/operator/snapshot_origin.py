@@ -38,7 +38,7 @@ def check_origin(context: ServerContext, saved: Tables, servers: Configuration) 
 
     `saved` is the snapshot's state, and `servers` is its Raft configuration.
     """
-    datacenters = _datacenters(saved)
+    datacenters = datacenters_of(saved)
     if datacenters and context.datacenter not in datacenters:
         origin = f"the datacenter {go_quote(min(datacenters)[:128])}"
     elif not _is_same_cluster(context, _store_of(saved), servers):
@@ -71,7 +71,7 @@ def _store_of(tables: Tables) -> Store:
     return store
 
 
-def _datacenters(saved: Tables) -> set[str]:
+def datacenters_of(saved: Tables) -> set[str]:
     """Returns the datacenters of a snapshot's servers. Old versions of Consul do not save them."""
     servers = saved.service_names.get(CONSUL_SERVICE, ())
     return {saved.nodes[node].datacenter.lower() for node, _ in servers} - {""}
