@@ -5,13 +5,14 @@ Each datacenter has three services with sidecars, whose names end with the datac
     web, intruder   TCP, on the client. No intention allows calls to them.
     api             HTTP, on the gateway's host. All may call it, except `intruder`, and `web` for /admin.
 
-So a lost intention would let a denied call pass, although the default policy denies.
+So a lost intention would let a denied call pass, although the default policy denies. With `LaterFeatures`,
+`web` may also call /admin/team if a header contains a word.
 """
 
 import asyncio
 import itertools
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from uuid import uuid4
@@ -32,6 +33,7 @@ from proconsul.dev.spec import (
 )
 from proconsul.dev.waiting import until
 from proconsul.dev.world import World
+from tests.current.later_features import TEAM_PERMISSIONS, LaterFeatures
 from tests.e2e.e2e_support import gateways_pass, settles
 from tests.e2e.migration_load import DNS_PORT, SERVICE, Applications, successful
 from tests.support.traffic import Traffic
@@ -80,7 +82,8 @@ class Watcher:
 class MeshedFederation:
     """Starts the services in a world of `federation_spec`. The caller starts and closes `load`."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, *, uses_later_features: bool = False) -> None:
+        """With `uses_later_features`, the primary must run Consul, and gets those that it has."""
         assert isinstance(world.network, NetnsNetwork)
         proof.whole(world)
         self.world = world
@@ -88,6 +91,11 @@ class MeshedFederation:
         self._revision = 0
         self._token = self._create_token()
         self._traffic = Traffic(world.network, self._token)
+        self.version: str = self.mesh.primary.get("/v1/agent/self")["Config"]["Version"]
+        """That of the primary's first program."""
+        is_later = uses_later_features and not self.version.startswith("1.16.")
+        self.later = LaterFeatures(world) if is_later else None
+        self._calls: list[Callable[[], None]] = []
         self.instances = {instance.name: instance for instance in self._start_services()}
         gateways_pass(world)
         self._change_watched_service()
@@ -104,6 +112,9 @@ class MeshedFederation:
             self._add_call(f"web-{here}", f"api-{there}", "/", allowed=True)
             self._add_call(f"web-{here}", f"api-{there}", "/admin", allowed=False)
             self._add_call(f"intruder-{here}", f"api-{there}", "/", allowed=False)
+            for team in ("light blue", "red") if self.later else ():
+                call_api = partial(self._add_call, f"web-{here}", f"api-{there}", "/admin/team")
+                call_api({"x-team": team}, allowed=team != "red")
             if here != there:
                 self._add_call(f"intruder-{here}", f"web-{there}", "/", allowed=False)
 
@@ -120,6 +131,12 @@ class MeshedFederation:
             assert not behind, str({name: dict(self.load.seen[name].errors) for name in behind})
 
         settles(all_requests_succeed)
+        assert self.load.wrong == []
+
+    def check_calls(self) -> None:
+        """Waits until each call of `load` is allowed or denied as it should be. `load` need not run."""
+        for make_call in self._calls:
+            until(make_call, "a call gets its response")
         assert self.load.wrong == []
 
     def check_intentions_change(self) -> None:
@@ -170,6 +187,7 @@ class MeshedFederation:
 
     def _start_services(self) -> Iterator[Instance]:
         permissions = [
+            *(TEAM_PERMISSIONS if self.later else ()),
             {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}},
             {"Action": "allow", "HTTP": {"PathPrefix": "/"}},
         ]
@@ -212,13 +230,21 @@ class MeshedFederation:
         else:
             self.load.wrong.append(f"{watcher} on {watcher.host.software.value}: {response}")
 
-    def _add_call(self, source: str, destination: str, path: str, *, allowed: bool) -> None:
+    def _add_call(
+        self,
+        source: str,
+        destination: str,
+        path: str,
+        headers: Mapping[str, str] | None = None,
+        *,
+        allowed: bool,
+    ) -> None:
         name = f"{source} {'allowed' if allowed else 'denied'} call to {destination}{path}"
         listener = self.instances[source].upstreams[destination]
 
-        async def request(_number: int) -> None:
+        def make_call() -> None:
             try:
-                echo = await asyncio.to_thread(call, listener, path)
+                echo = call(listener, path, headers=headers)
             except OSError as error:
                 if allowed or not _is_denial(error, destination):
                     raise
@@ -226,7 +252,8 @@ class MeshedFederation:
                 if not allowed or echo["name"] != destination:
                     self.load.wrong.append(f"{name}: {echo}")
 
-        self.load.add(name, request)
+        self._calls.append(make_call)
+        self.load.add(name, lambda _number: asyncio.to_thread(make_call))
 
 
 def _is_denial(error: OSError, destination: str) -> bool:

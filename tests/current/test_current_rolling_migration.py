@@ -6,7 +6,6 @@ The secondary goes first in both directions, so that each program is the other's
 """
 
 import re
-import subprocess
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -17,14 +16,16 @@ from typing import Any
 import pytest
 
 from proconsul.dev import proof
-from proconsul.dev.spec import Host, Software
+from proconsul.dev.spec import Software
 from proconsul.dev.waiting import WAIT_TIMEOUT_S, until
 from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
+from tests.current import guide_steps
 from tests.current.meshed_federation import MeshedFederation, federation_spec
+from tests.current.stored_rows import assert_same_rows, stored_rows
 from tests.e2e.deployment_checks import acl_replication_tells_the_truth, leaf_chains
 from tests.e2e.deployments import CURRENT, OURS
-from tests.e2e.e2e_support import first_servers, leader_of, nothing_exchanged, settles, status_shows
+from tests.e2e.e2e_support import first_servers, leader_of, nothing_exchanged, status_shows
 from tests.e2e.migration_load import Applications, Seen
 from tests.e2e.migration_steps import replace
 
@@ -41,14 +42,16 @@ KINDS = ("write", "read", "look up", "wait", "resolve", "watch", "allowed call",
 
 def test_a_used_federation_becomes_ours_and_goes_back(worlds: Worlds) -> None:
     with worlds(federation_spec(CURRENT, CURRENT, primary_servers=3)) as world:
-        federation = MeshedFederation(world)
+        federation = MeshedFederation(world, uses_later_features=True)
         federation.load.start()
         try:
             federation.check_progress()
             before = _lasting_state(world)
+            rows = stored_rows(world, federation.version)
             for software in (OURS, CURRENT):
                 for datacenter in ("dc2", "dc1"):
                     _migrate(federation, datacenter, software)
+                assert_same_rows(rows, stored_rows(world, federation.version))
         finally:
             federation.load.close()
             _print_counts(federation.load)
@@ -63,7 +66,10 @@ def _migrate(federation: MeshedFederation, datacenter: str, software: Software) 
     """Follows docs/how-to/migrating.md for one datacenter."""
     world = federation.world
     if software is OURS:
-        settles(lambda: _check_says_safe(world, world.servers(datacenter)[0]))
+        last, *others = guide_steps.hosts_of(world, datacenter)
+        for host in others:
+            guide_steps.check(world, host, "-agent-only")
+        guide_steps.check(world, last, "-agents-checked")
     leader = leader_of(world, datacenter)
     followers = [server for server in world.servers(datacenter) if server is not leader]
     for host in [*followers, leader, *world.clients(datacenter), *world.gateways(datacenter)]:
@@ -77,22 +83,14 @@ def _migrate(federation: MeshedFederation, datacenter: str, software: Software) 
         print(f"[measured] all Envoys of {datacenter} restart")
         federation.restart_envoys(datacenter)
     proof.whole(world)
+    if federation.later:
+        federation.later.check_writes()
     acl_replication_tells_the_truth(world)
     for client in world.clients():
         until(partial(leaf_chains, world, client, f"{software.value}-{datacenter}"), "a new leaf")
     for server in first_servers(world):
         if server.software is OURS:
             status_shows(world, server, 0)
-
-
-def _check_says_safe(world: World, server: Host) -> None:
-    assert world.spec.acl is not None
-    config = world.directory / server.label / "agent.json"
-    flags = f"-token={world.spec.acl.master}", f"-config-file={config}"
-    # It connects to the servers, so it has to run in their network.
-    argv = world.network.command(server, [*world.programs.proconsul(), "migrate", "check", *flags])
-    done = subprocess.run(argv, capture_output=True, text=True, timeout=WAIT_TIMEOUT_S, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
 
 
 @contextmanager
@@ -103,6 +101,8 @@ def _step(federation: MeshedFederation) -> Iterator[None]:
     begun = time.monotonic()
     proof.wan_alive(federation.world, WAIT_TIMEOUT_S)
     federation.check_progress()
+    if federation.later:
+        federation.later.check()
     failed = dict(_failures(federation.load) - before)
     print(f"[measured]   all works {time.monotonic() - begun:.1f} s later; failed: {failed}")
 

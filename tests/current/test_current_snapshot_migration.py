@@ -1,11 +1,18 @@
-"""Follows "Migrate by snapshot" of docs/how-to/migrating.md, with the record that Consul 2.1 adds."""
+"""Follows "Migrate by snapshot" of docs/how-to/migrating.md, for one datacenter and for a federation."""
 
 import signal
 from pathlib import Path
 
 import pytest
 
+from proconsul.dev import proof
+from proconsul.dev.spec import Software
+from proconsul.testing.worlds import Worlds
+from tests.current.guide_steps import migrate_by_snapshot
+from tests.current.meshed_federation import MeshedFederation, federation_spec
 from tests.current.snapshot_site import TO_ADMIN, TO_DB, MeshedSite, meshed_site
+from tests.current.stored_rows import assert_same_rows, stored_rows
+from tests.e2e.deployment_checks import acl_replication_tells_the_truth
 from tests.interop.acl_support import acl_ready, call, call_json, cli
 from tests.interop.agent_support import OURS, AgentProcess, until
 from tests.support.kept_records import FEATURE_GATES, state_in, with_records
@@ -62,3 +69,25 @@ def test_keys_tokens_and_the_mesh_work_after_a_migration_by_snapshot(tmp_path: P
         until(lambda: mesh.reaches(TO_DB))
         mesh.intend("db", "deny")
         until(lambda: not mesh.reaches(TO_DB))
+
+
+@pytest.mark.netns
+@pytest.mark.timeout(1800)
+def test_a_federation_becomes_ours_by_snapshot_and_goes_back(worlds: Worlds) -> None:
+    consul = Software.CURRENT_CONSUL
+    with worlds(federation_spec(consul, consul, primary_servers=3)) as world:
+        federation = MeshedFederation(world, uses_later_features=True)
+        rows = stored_rows(world, federation.version)
+        for software in (Software.PROCONSUL, consul):
+            for datacenter in ("dc2", "dc1"):
+                print("[measured]", datacenter, software, flush=True)
+                migrate_by_snapshot(world, datacenter, software, federation.version)
+                federation.restart_envoys(datacenter)
+                proof.whole(world)
+                federation.check_calls()
+                federation.check_intentions_change()
+                acl_replication_tells_the_truth(world)
+                if federation.later:
+                    federation.later.check()
+                    federation.later.check_writes()
+            assert_same_rows(rows, stored_rows(world, federation.version))

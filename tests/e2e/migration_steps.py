@@ -1,7 +1,9 @@
 """The procedure of docs/how-to/migrating.md for one agent of a world."""
 
 import signal
+import tempfile
 import time
+from pathlib import Path
 
 from proconsul.dev.spec import Host, Software
 from proconsul.dev.waiting import Missing, until
@@ -26,6 +28,8 @@ def replace(world: World, host: Host, software: Software) -> None:
         until(lambda: settled(world, successor), f"{successor.name} leads", STEP_S, 0.25)
     else:
         stop(world, host)
+        if host.is_server and software is not Software.PROCONSUL:
+            move_log_aside(world, host)
         _start(world, host, software)
     print(
         f"[measured] {host.name} to {software.value}: {time.monotonic() - begun:.1f} s", flush=True
@@ -40,6 +44,15 @@ def stop(world: World, host: Host) -> None:
     else:
         agent.signal(signal.SIGTERM)
     assert agent.wait(STEP_S), f"{host.name} does not end:\n{agent.tail()}"
+
+
+def move_log_aside(world: World, server: Host, *more: str) -> None:
+    """Moves either program's Raft log, and further files, out of a stopped server's data directory."""
+    directory = world.directory / server.label
+    aside = Path(tempfile.mkdtemp(prefix="aside-", dir=directory))
+    for name in ("raft", "raft-proconsul", "server_metadata.json", *more):
+        if (path := directory / "data" / name).exists():
+            path.rename(aside / path.name)
 
 
 def _start(world: World, host: Host, software: Software) -> None:
