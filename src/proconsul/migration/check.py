@@ -5,12 +5,12 @@ import asyncio
 from proconsul.client import Client
 from proconsul.migration.access import check_access
 from proconsul.migration.differences import check_differences
-from proconsul.migration.edge import check_way_back
 from proconsul.migration.findings import Findings
 from proconsul.migration.handshakes import check_handshakes
 from proconsul.migration.peerings import check_peerings
 from proconsul.migration.running import check_agent, check_servers
 from proconsul.migration.start import check_start
+from proconsul.migration.way_back import check_way_back
 from proconsul.raft.snapshot_archive import ArchiveError
 from proconsul.runtime.age import AgeIdentities
 from proconsul.runtime.snapshot_memory import SnapshotTooLargeError, memory_errors

@@ -1,9 +1,8 @@
-"""Finds the gateways and routes that would notice a migration, in either direction (docs/design/calls.md)."""
+"""Finds the gateways and routes that would notice a migration (docs/design/calls.md)."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import cast
 
-from proconsul.compat.releases import CONSUL_1_16
 from proconsul.domain.golang.regexp import RegexpError
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener
@@ -24,7 +23,6 @@ from proconsul.domain.mesh.edge.binding import (
 )
 from proconsul.domain.mesh.edge.derived import gateway_referents, route_referents
 from proconsul.domain.mesh.edge.precedence import candidates_of
-from proconsul.domain.requirements import requirements
 from proconsul.mesh.envoy.edge.backends import ALL_REQUESTS, backend_routes
 from proconsul.migration import detectors as d
 from proconsul.migration import edge_routes
@@ -33,38 +31,7 @@ from proconsul.migration.findings import Findings
 
 _ANY_DATACENTER = "dc1"
 """A snapshot does not name its datacenter, and protocols are the same in all."""
-_EDGE_KINDS = tuple(kind for kind, cls in c.ENTRY_TYPES.items() if issubclass(cls, c.EdgeEntry))
-
-
-def check_way_back(findings: Findings) -> None:
-    """Adds a warning for each entry of a gateway that Consul 1.16 could not store, or would refuse."""
-    for kind in _EDGE_KINDS:
-        for entry in findings.store.config_entries.all(kind).value:
-            findings.warnings += (
-                f"Before going back to Consul 1.16, {remedy}" for remedy in _remedies(entry)
-            )
-
-
-def _remedies(entry: c.ConfigEntry) -> Iterator[str]:
-    name = _label(entry)
-    if not CONSUL_1_16.has(entry.NEEDS):
-        yield f"delete {name} and replace its effect, because that release lacks the kind"
-        return
-    if fields := sorted(
-        {path for path, needs in requirements(entry) if not CONSUL_1_16.has(needs)}
-    ):
-        yield f"remove {', '.join(fields)} from {name}"
-    match entry:
-        case c.HTTPRouteConfigEntry() if any("*" in host for host in entry.hostnames or ()):
-            yield f"move the wildcard in the Hostnames of {name} to a listener"
-        case c.APIGatewayConfigEntry():
-            if entry.has_later_protocol:
-                yield f"change the protocols http2 and grpc in {name} to http"
-            hostnames = {(row.port, row.hostname) for row in entry.listeners or ()}
-            if len(dict(hostnames)) < len(hostnames):
-                yield f"give each Hostname of {name} a port of its own"
-        case _:
-            pass
+EDGE_KINDS = tuple(kind for kind, cls in c.ENTRY_TYPES.items() if issubclass(cls, c.EdgeEntry))
 
 
 def _label(entry: c.ConfigEntry) -> str:
@@ -194,7 +161,7 @@ def _redirecting_gateways(findings: Findings) -> Iterator[str]:
 
 
 def _invalid_entries(findings: Findings) -> Iterator[str]:
-    for kind in _EDGE_KINDS:
+    for kind in EDGE_KINDS:
         yield from d.entries_where(kind, lambda entry: any(entry.problems()))(findings)
 
 

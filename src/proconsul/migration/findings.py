@@ -7,7 +7,13 @@ from typing import BinaryIO
 from msgspec import Struct, field
 
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import CONSUL_1_9, THIS_BUILD, Support, consul_release, support_of
+from proconsul.compat.releases import (
+    THIS_BUILD,
+    Release,
+    Support,
+    consul_release,
+    support_of,
+)
 from proconsul.config import support, unused
 from proconsul.config.load import load_config
 from proconsul.config.merge import merge
@@ -21,13 +27,12 @@ from proconsul.raft.snapshot_archive import stream_state
 from proconsul.runtime.snapshot_memory import MemoryGuard
 from proconsul.settings.agent import AgentConfig
 from proconsul.state.errors import FsmError
-from proconsul.state.portability import examine, proxy_configs, unshareable
+from proconsul.state.portability import examine, proxy_configs
 from proconsul.state.store import Store
 from proconsul.state.table import POLICIES
 from proconsul.state.tables import Tables
 from proconsul.util.address import Address
 from proconsul.util.errors import ConfigError
-from proconsul.util.steps import run_to_completion
 
 PROCONSUL = "proconsul"
 """Takes the place of the version of an agent that has been replaced already."""
@@ -100,6 +105,12 @@ class Findings(Struct):
     @property
     def consul_servers(self) -> list[ClusterMember]:
         return [m for m in self.members if m.role == "server" and m.version != PROCONSUL]
+
+    @property
+    def consul_release(self) -> Release | None:
+        """What all servers of Consul can store, or None if there are none."""
+        versions = [server.version for server in self.consul_servers]
+        return consul_release(*versions) if versions else None
 
     @property
     def voters(self) -> list[ClusterMember]:
@@ -183,24 +194,13 @@ class Findings(Struct):
             self.odd_keys.append(f"key/{key}")
 
     def _check_quorum(self, tables: Tables) -> None:
-        versions = [server.version for server in self.consul_servers]
-        release = consul_release(*versions) if versions else THIS_BUILD
-        has_old_rules = release.has(Capability.LEGACY_RULES)
+        has_old_rules = (self.consul_release or THIS_BUILD).has(Capability.LEGACY_RULES)
         if not (self.is_by_snapshot or has_old_rules or tables.rules.allocates_virtual_ips):
             self.warnings.append(
                 "Consul has not turned on virtual IPs, as with connect.enabled = false. Until one of our "
                 "servers has led, they apply its log as 1.8 does, and their blocking indexes differ: "
                 "let the first one lead with `operator raft transfer-leader -id ID`"
             )
-        if versions and (found := run_to_completion(unshareable(tables, release))):
-            if release is CONSUL_1_9:
-                self.obstructs_rolling(
-                    f"Upgrade to Consul 1.16 first, because the state has {found}"
-                )
-            else:
-                self.warnings.append(
-                    f"The way back is by snapshot only, because the state has {found}"
-                )
 
     def _check_mesh(self, tables: Tables) -> None:
         for node, services in tables.services.items():

@@ -6,9 +6,10 @@ from msgspec import Struct
 
 from proconsul.compat.releases import Support
 from proconsul.migration.findings import Findings
+from proconsul.migration.way_back import save_command
 
 _SNAPSHOT_STEPS = (
-    "Pause the programs that write, run `consul snapshot save final.snap`, and check that file too",
+    "Pause the programs that write, run `consul snapshot save final.snap`, and check it on each server",
     "Stop Consul without `leave`: on all servers, and then on all clients. Envoys keep running",
     "On each server, move raft/, serf/local.snapshot and server_metadata.json out of the data "
     "directory, and start `proconsul agent` with the same configuration",
@@ -86,6 +87,8 @@ def _steps(findings: Findings) -> Iterable[str]:
         yield "Resolve what is reported, and run this check again"
     yield "Run `proconsul migrate check -agent-only -config-dir DIRECTORY` on every other agent"
     yield from _SNAPSHOT_STEPS if findings.is_by_snapshot else _rolling_steps(findings)
+    if not findings.is_agent_only:
+        yield f"To go back by snapshot later, save it with {save_command(findings.consul_release)}"
 
 
 def _rolling_steps(findings: Findings) -> Iterable[str]:

@@ -6,8 +6,9 @@ from typing import Any
 import pytest
 
 from proconsul.migration.differences import check_differences
-from proconsul.migration.edge import check_way_back
-from proconsul.migration.findings import Findings
+from proconsul.migration.findings import ClusterMember, Findings
+from proconsul.migration.report import build_report
+from proconsul.migration.way_back import check_way_back
 from tests.support.certs import TestAuthority
 from tests.support.edge_entries import (
     EdgeState,
@@ -158,3 +159,20 @@ def test_the_effects_of_tls_are_named(tmp_path: Path) -> None:
 def test_an_entry_that_consul_would_not_take_gets_a_remedy(entry: Json, remedy: str) -> None:
     (warning,) = _check(entry).warnings
     assert remedy in warning
+
+
+@pytest.mark.parametrize(
+    ("version", "warnings", "flag"),
+    [
+        ("2.0.4", [], " -for-consul 2.0.4"),
+        ("1.22.7", ["snapshot save -for-consul 2.0.4 FILE", "Consul 1.16, delete"], ""),
+    ],
+)
+def test_the_way_back_names_the_version_that_keeps_a_later_kind(
+    version: str, warnings: list[str], flag: str
+) -> None:
+    store = EdgeState({"Kind": "file-system-certificate", "Name": "x"}).fsm.store
+    findings = Findings([ClusterMember("s", version, "server")], store=store)
+    check_way_back(findings)
+    assert all(part in text for part, text in zip(warnings, findings.warnings, strict=True))
+    assert build_report(findings).steps[-1].endswith(f"`proconsul snapshot save{flag} FILE`")
