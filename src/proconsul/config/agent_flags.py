@@ -71,6 +71,7 @@ _KEYS: tuple[tuple[str, str, str], ...] = (
     ("server", "server", "Switches agent to server mode."),
     ("server-port", "ports.server", "Sets the server port to listen on."),
     ("syslog", "enable_syslog", "Enables logging to syslog."),
+    ("token-dirs", "token_dirs", "Accepted for compatibility: it has no effect."),
     ("ui", "ui", "Serves the console for browsers, at /ui/ of the HTTP API."),
     ("ui-content-path", "ui_content_path", "Sets the external UI path to a string. Defaults to: /ui/ "),
     ("ui-dir", "ui_dir", "A directory whose files are served instead of the console."),

@@ -67,7 +67,7 @@ BY_COMMAND = {
         " log-level log-rotate-bytes log-rotate-duration log-rotate-max-files max-query-time node node-id"
         " non-voting-server pid-file protocol raft-protocol read-replica rejoin retry-interval"
         " retry-interval-wan retry-max retry-max-wan segment serf-lan-bind serf-lan-port serf-wan-bind"
-        " serf-wan-port server server-port syslog ui ui-content-path ui-dir"
+        " serf-wan-port server server-port syslog token-dirs ui ui-content-path ui-dir"
     ),
     "catalog nodes": "detailed filter near service",
     "catalog services": "node tags",

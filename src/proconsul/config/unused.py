@@ -73,6 +73,12 @@ WITHOUT_EFFECT: Unused = {
         "changes of gateways are published immediately",
     ),
     "telemetry.certificate.cache_duration": (timedelta, "certificates are examined every 10 s"),
+    "limits.grpc_max_conns_per_client": (
+        int,
+        "half of a gRPC port's connections are reserved for addresses that have few",
+    ),
+    "limits.rpc_max_header_bytes": (int, "calls have limits of their own"),
+    "token_dirs": (str, "files for Vault must be in /run/secrets/vault, or in connect.ca_config"),
     "xds": ({"update_max_per_second": float}, "proxies get every change at once"),
     **{f"telemetry.disable_compat_1.{minor}": (bool, _METRIC_NAMES) for minor in (9, 10, 11)},
     **{f"snapshot_agent.{name}": (Any, _LEADER) for name in _SNAPSHOT_AGENT},

@@ -5,7 +5,7 @@ A test fails if a line of that page has neither a detector here, nor a reason wh
 
 from operator import attrgetter
 
-from proconsul.domain.acl import bindings
+from proconsul.domain.acl import bindings, oidc
 from proconsul.domain.acl.claims import lacks_audiences
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.mesh.config_entries.extensions import scope
@@ -122,6 +122,17 @@ DIFFERENCES = (
                 "auto_config.rules",
                 lambda rules: rules and "matches" in str(rules.assertions),
             ),
+        ),
+    ),
+    Difference(
+        "Sign-ins have no client assertions",
+        d.rows_where(AUTH_METHODS, lambda method: method.type == oidc.TYPE),
+    ),
+    Difference(
+        "A terminating gateway reads its certificate files once",
+        d.entries_where(
+            "terminating-gateway",
+            lambda entry: any(row.ca_file or row.cert_file for row in entry.services or ()),
         ),
     ),
     Difference("Calls to other datacenters have a deadline", d.other_datacenters),

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import cast
 
+from proconsul.domain.catalog.types import ConnectProxyConfig
 from proconsul.domain.golang.regexp import RegexpError
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener
@@ -31,6 +32,7 @@ from proconsul.migration.findings import Findings
 
 _ANY_DATACENTER = "dc1"
 """A snapshot does not name its datacenter, and protocols are the same in all."""
+_SERVER_HEADER = ("envoy_server_header_name", "envoy_suppress_envoy_headers")
 EDGE_KINDS = tuple(kind for kind, cls in c.ENTRY_TYPES.items() if issubclass(cls, c.EdgeEntry))
 
 
@@ -160,6 +162,12 @@ def _redirecting_gateways(findings: Findings) -> Iterator[str]:
             yield _label(binding.gateway)
 
 
+def _sets_server_header(proxy: c.ProxyConfigEntry | ConnectProxyConfig) -> bool:
+    return any(
+        value and key.lower() in _SERVER_HEADER for key, value in (proxy.config or {}).items()
+    )
+
+
 def _invalid_entries(findings: Findings) -> Iterator[str]:
     for kind in EDGE_KINDS:
         yield from d.entries_where(kind, lambda entry: any(entry.problems()))(findings)
@@ -218,6 +226,14 @@ EDGE_DIFFERENCES = (
     Difference(
         "Invalid routes, gateways and certificates are refused", _invalid_entries, is_obstacle=True
     ),
+    Difference(
+        "An API gateway passes Server on",
+        d.either(
+            d.entries_where("proxy-defaults", _sets_server_header),
+            d.services_where(lambda service: _sets_server_header(service.proxy)),
+        ),
+    ),
+    Difference("DNS has no names below api-gateway.consul", d.entries_where(c.API_GATEWAY)),
     Difference("An API gateway limits slow and idle visitors", _on_listeners(_all_routes)),
     Difference(
         "API and ingress gateways believe forwarding headers only from trusted proxies",

@@ -38,7 +38,7 @@ def test_the_table_says_what_the_code_decides() -> None:
         ["Consul", "Its client", "Its server", "A voter beside it", "Its secondary", "Its primary"],
         *([version, *[Support.TESTED] * 5] for version in TESTED),
         [f"Others from 1.8 to {LAST_EXPECTED}", *[Support.EXPECTED] * 5],
-        [UNTESTED, *[Support.UNTESTED] * 5],
+        [f"Others of {UNTESTED}", *[Support.UNTESTED] * 5],
         [
             f"After {LAST}, or Enterprise",
             "unknown",
@@ -52,9 +52,9 @@ def test_the_table_says_what_the_code_decides() -> None:
 
 def test_the_readme_names_the_same_versions() -> None:
     text = " ".join(_section("README.md", "Which versions of Consul").split())
-    assert f"{Support.TESTED} with Consul {' and '.join(TESTED)}." in text
+    assert f"{Support.TESTED} with Consul {', '.join(TESTED[:-1])} and {TESTED[-1]}." in text
     assert f"from 1.8 to {LAST_EXPECTED} are {Support.EXPECTED}" in text
-    assert f"{UNTESTED} are {Support.UNTESTED}" in text
+    assert f"others of {UNTESTED} are {Support.UNTESTED}" in text
     assert f"{Support.REFUSED} with versions after {LAST} and with Enterprise" in text
 
 
