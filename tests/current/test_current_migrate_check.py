@@ -8,7 +8,17 @@ from typing import Any
 
 import pytest
 
-from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, current, ready, until
+from proconsul.domain.acl.templates import TEMPLATES
+from tests.interop.agent_support import (
+    OURS,
+    THEIRS,
+    AgentProcess,
+    Agents,
+    current,
+    ready,
+    until,
+    version_of,
+)
 from tests.interop.migration_rehearsal import check_predictions
 
 pytestmark = [pytest.mark.nightly, pytest.mark.given("CONSUL")]
@@ -49,6 +59,15 @@ def test_only_a_complete_view_is_safe(tmp_path: Path) -> None:
             {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "x"}]},
         ):
             server.put("/v1/config", {"Name": "db", **entry})
+        if version_of(current()) >= (
+            1,
+            17,
+        ):  # The check compares the rules of the templates in use.
+            templates = [
+                {"TemplateName": name, "TemplateVariables": {"Name": "a"} if row.schema else None}
+                for name, row in TEMPLATES.items()
+            ]
+            server.put("/v1/acl/token", {"Local": True, "TemplatedPolicies": templates})
         server.put(f"/v1/agent/join/{old.address}?wan=1")
         assert _check(old, f"-config-dir={old.path}")[0] == 0
         status, report = _check(server, f"-config-dir={server.path}")
@@ -59,6 +78,10 @@ def test_only_a_complete_view_is_safe(tmp_path: Path) -> None:
             "c",
             "old.dc2",
         }
+        assert ("-for-consul" in str(report["Steps"])) == (version_of(current()) >= (2, 0))
+        status, report = _check(server, f"-config-dir={server.path}", "--", "-bind=192.0.2.1")
+        assert status == 2
+        assert "the server port verifies no caller" in str(report["Obstacles"])
         assert _check(client, f"-config-dir={client.path}")[0] == 3
         assert _check(client, f"-config-dir={client.path}", "-agent-only")[0] == 0
 

@@ -28,15 +28,16 @@ def _roots(agent: AgentProcess) -> tuple[str, list[str]]:
 def _migrate(mesh: MeshedSite, snapshot: Path) -> None:
     server = mesh.site.server
     clients = mesh.site.clients.values()
-    files = f"-config-file={mesh.near.path / 'agent.json'}"
-    checked = cli(mesh.near, OURS, "migrate", "check", "-agent-only", files)
-    assert checked[0] == 0, checked
-    snapshot.write_bytes(with_records(mesh.snapshot(), FEATURE_GATES))
     for agent in (server, *clients):
-        agent.stop(signal.SIGTERM)
+        files = f"-config-file={agent.path / 'agent.json'}"
+        checked = cli(agent, OURS, "migrate", "check", "-agent-only", files)
+        assert checked[0] == 0, checked
+    snapshot.write_bytes(with_records(mesh.snapshot(), FEATURE_GATES))
     config = f"-config-file={server.path / 'agent.json'}"
     checked = cli(server, OURS, "migrate", "check", f"-snapshot={snapshot}", config)
     assert checked[0] == 0, checked
+    for agent in (server, *clients):
+        agent.stop(signal.SIGTERM)
     assert mesh.reaches(TO_DB)
 
     for name in ("raft", "serf/local.snapshot", "server_metadata.json"):

@@ -7,6 +7,7 @@ from proconsul.migration.access import check_access
 from proconsul.migration.differences import check_differences
 from proconsul.migration.findings import Findings
 from proconsul.migration.handshakes import check_handshakes
+from proconsul.migration.other_agents import check_other_agents
 from proconsul.migration.peerings import check_peerings
 from proconsul.migration.running import check_agent, check_servers
 from proconsul.migration.start import check_start
@@ -67,7 +68,7 @@ def check_saved(
 
 def _evaluate(findings: Findings, *, agents_checked: bool) -> None:
     findings.check_versions()
-    findings.check_other_agents(are_checked=agents_checked)
+    check_other_agents(findings, are_checked=agents_checked)
     check_start(findings)
     check_access(findings)
     check_peerings(findings)

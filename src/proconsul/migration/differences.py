@@ -13,7 +13,8 @@ from proconsul.mesh.proxycfg.patterns import route_problem
 from proconsul.migration import detectors as d
 from proconsul.migration.detectors import Difference
 from proconsul.migration.edge import EDGE_DIFFERENCES
-from proconsul.migration.findings import Findings, is_foreign_alias, is_renamed_gateway
+from proconsul.migration.findings import Findings
+from proconsul.migration.other_agents import is_foreign_alias, is_renamed_gateway
 from proconsul.migration.permissions import narrowed_allowances, widened_denials
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, INTENTIONS, POLICIES
 

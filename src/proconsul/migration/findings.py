@@ -18,16 +18,15 @@ from proconsul.config import support, unused
 from proconsul.config.load import load_config
 from proconsul.config.merge import merge
 from proconsul.config.sources import BYPRODUCTS, ConfigSource, read_paths
-from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.catalog.bounds import excess_in_service
-from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeService
 from proconsul.domain.log.messages import MessageType
 from proconsul.mesh.envoy.escape_hatches import unreadable_resources
 from proconsul.raft.snapshot_archive import stream_state
-from proconsul.runtime.snapshot_memory import MemoryGuard
+from proconsul.runtime.snapshot_memory import MemoryGuard, SnapshotTooLargeError
 from proconsul.settings.agent import AgentConfig
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import examine, proxy_configs
+from proconsul.state.restore import MemoryCheck
 from proconsul.state.store import Store
 from proconsul.state.table import POLICIES
 from proconsul.state.tables import Tables
@@ -36,8 +35,6 @@ from proconsul.util.errors import ConfigError
 
 PROCONSUL = "proconsul"
 """Takes the place of the version of an agent that has been replaced already."""
-_RISKY_CHECKS = ("http", "grpc", "h2ping", "script", "docker")
-"""Their result here depends on certificates, headers or settings that the catalog does not show."""
 _FLAGS = {
     "data_dir": "data-dir",
     "datacenter": "datacenter",
@@ -163,7 +160,7 @@ class Findings(Struct):
         """
         _, chunks = stream_state(archive)
         try:
-            tables, ineffective = examine(chunks, self._note_key, check_memory=MemoryGuard().check)
+            tables, ineffective = examine(chunks, self._note_key, check_memory=self._memory_check())
         except FsmError as error:
             self.obstacles.append(str(error))
             return
@@ -182,6 +179,22 @@ class Findings(Struct):
             self.warnings.append(
                 f"Stopping an agent can end its sessions and locks. These have some: {', '.join(holders)}"
             )
+
+    def _memory_check(self) -> MemoryCheck:
+        """Returns a guard for our own reading. On a server, it also applies that of a restore."""
+        reading = MemoryGuard()
+        restores = [MemoryGuard(is_rehearsal=True)] if self.config and self.config.server else []
+
+        def check(chunk_bytes: int, unfinished_bytes: int, key_bytes: int) -> None:
+            reading.check(chunk_bytes, unfinished_bytes, key_bytes)
+            try:
+                for restore in restores:
+                    restore.check(chunk_bytes, unfinished_bytes, key_bytes)
+            except SnapshotTooLargeError as error:
+                restores.clear()
+                self.warnings.append(f"Unless Consul frees enough, the state will not fit: {error}")
+
+        return check
 
     def _check_acls(self) -> None:
         if self.has_acls and self.config and self.config.server and not self.config.acl.enabled:
@@ -217,29 +230,6 @@ class Findings(Struct):
         for key, entry in tables.config_entries.items():
             if problem := next(entry.problems(), ""):
                 self.warnings.append(f"{'/'.join(key)} could not be written again: {problem}")
-
-    def check_other_agents(self, *, are_checked: bool) -> None:
-        """Lists the agents that must be checked on their own machines."""
-        tables = self.store.tables
-        done = {self.rehearsed, *(m.name for m in self.members if m.version == PROCONSUL)}
-        for key, node in sorted(tables.nodes.items()):
-            checks = tables.checks.get(key, {}).values()
-            services = tables.services.get(key, {})
-            if node.node in done or all(check.check_id != "serfHealth" for check in checks):
-                continue
-            self.other_agents.append(node.node)
-            risks = {f"{check.type} checks" for check in checks if check.type in _RISKY_CHECKS}
-            if self.has_acls and any(map(is_foreign_alias, checks)):
-                risks.add("alias checks")
-            if self.has_acls and any(any(raw_settings_of(row.proxy)) for row in services.values()):
-                risks.add("raw Envoy configuration")
-            if self.has_acls and any(map(is_renamed_gateway, services.values())):
-                risks.add("a mesh gateway with a name of its own")
-            if risks and not are_checked:
-                self.unchecked.append(
-                    f"{node.node} has {' and '.join(sorted(risks))}: run this there with -agent-only, and"
-                    " then here with -agents-checked"
-                )
 
     def check_configuration(
         self, paths: Sequence[str], agent_flags: Sequence[str], running: Mapping[str, object]
@@ -291,16 +281,6 @@ class Findings(Struct):
         if paths and not sources:
             self.unchecked.append(f"No .hcl or .json file could be read in {', '.join(paths)}")
         return sources
-
-
-def is_foreign_alias(check: HealthCheck) -> bool:
-    """Returns True for an alias check, unless it is that of a sidecar, which follows its own service."""
-    return check.type == "alias" and not check.service_id.endswith("-sidecar-proxy")
-
-
-def is_renamed_gateway(service: NodeService) -> bool:
-    """Returns True for a mesh gateway whose token needs more than `service:write`."""
-    return service.kind == MESH_GATEWAY and not service.service.startswith(MESH_GATEWAY)
 
 
 def _members_in(tables: Tables) -> list[ClusterMember]:

@@ -9,6 +9,7 @@ import pytest
 from proconsul.cli.main import main
 from proconsul.migration.findings import ClusterMember, Findings
 from proconsul.migration.start import check_start
+from proconsul.runtime.snapshot_memory import MemoryGuard, SnapshotTooLargeError
 from tests.support.kept_records import RECORDED_SNAPSHOT
 
 SERVER = {
@@ -128,3 +129,19 @@ def test_a_range_of_virtual_ips_rules_out_only_a_rolling_migration(tmp_path: Pat
     assert "migrate by snapshot" in str(_findings(tmp_path, settings).obstacles)
     assert _findings(tmp_path, settings, is_by_snapshot=True).verdict == "safe"
     assert _findings(tmp_path, settings, is_agent_only=True).verdict == "safe"
+
+
+@pytest.mark.parametrize("is_server", [False, True])
+def test_a_server_is_warned_if_a_restore_would_not_fit_into_its_memory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_server: bool
+) -> None:
+    def check(guard: MemoryGuard, *_sizes: int) -> None:
+        if guard._is_rehearsal:
+            raise SnapshotTooLargeError("its keys need more")
+
+    monkeypatch.setattr(MemoryGuard, "check", check)
+    findings = _findings(tmp_path, {} if is_server else {"server": None, "bootstrap_expect": None})
+    with RECORDED_SNAPSHOT.open("rb") as archive:
+        findings.check_snapshot(archive)
+    assert findings.has_acls
+    assert str(findings.warnings).count("its keys need more") == is_server
