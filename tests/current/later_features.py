@@ -72,8 +72,7 @@ class LaterFeatures:
             service = {"Service": "printer", "Ports": PORTS}
             node = {"Node": "external", "Address": "192.0.2.1", "Service": service}
             world.api(client).put("/v1/catalog/register", node)
-        self._login = self._log_in()
-        print("[measured]", self._login)
+        self._log_in()
         self.check()
 
     def check(self) -> None:
@@ -86,8 +85,9 @@ class LaterFeatures:
         for entry in _ENTRIES:
             until(lambda: primary.put("/v1/config", entry), f"{entry['Kind']} is written")  # noqa: B023 - it is called immediately
         token = self._log_in()
-        for key in ("Name", "Policies", "TemplatedPolicies"):
-            if token.get(key) != self._login.get(key): print("[measured] WRONG", token, self._login)
+        assert token["Name"].startswith("ci-web")  # Consul appends a number.
+        assert token["Policies"][0]["Name"] == "app"
+        assert token["TemplatedPolicies"][0]["TemplateVariables"] == {"name": "web"}
         primary.delete(f"/v1/acl/token/{token['AccessorID']}")
 
     def _write_acls(self, api: Api) -> str:

@@ -18,11 +18,12 @@ from proconsul.config import support, unused
 from proconsul.config.load import load_config
 from proconsul.config.merge import merge
 from proconsul.config.sources import BYPRODUCTS, ConfigSource, read_paths
-from proconsul.domain.catalog.bounds import excess_in_service
+from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.log.messages import MessageType
 from proconsul.mesh.envoy.escape_hatches import unreadable_resources
 from proconsul.raft.snapshot_archive import stream_state
 from proconsul.runtime.snapshot_memory import MemoryGuard, SnapshotTooLargeError
+from proconsul.server.catalog.registration import prepared_service
 from proconsul.settings.agent import AgentConfig
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import examine, proxy_configs
@@ -31,7 +32,8 @@ from proconsul.state.store import Store
 from proconsul.state.table import POLICIES
 from proconsul.state.tables import Tables
 from proconsul.util.address import Address
-from proconsul.util.errors import ConfigError
+from proconsul.util.errors import ConfigError, ProconsulError
+from proconsul.util.refusal import Refusal
 
 PROCONSUL = "proconsul"
 """Takes the place of the version of an agent that has been replaced already."""
@@ -217,19 +219,20 @@ class Findings(Struct):
 
     def _check_mesh(self, tables: Tables) -> None:
         for node, services in tables.services.items():
-            self.obstacles += (
-                f"service/{key[:200]} on {node} could not be registered again: {excess}"
-                for key, row in services.items()
-                if (excess := excess_in_service(row))
-            )
+            for key, row in services.items():
+                name = f"service/{key[:200]} on {node}"
+                if problem := _registration_problem(row, stored=row):
+                    self.obstacles.append(f"{name} could not be registered again: {problem}")
+                elif problem := _registration_problem(row, stored=None):
+                    self.warnings.append(f"{name} could not be changed: {problem}")
         for name, config in proxy_configs(tables):
             for setting in unreadable_resources(config):
                 self.obstacles.append(
                     f"{name} has an {setting} that today's Envoy cannot read: correct it"
                 )
         for key, entry in tables.config_entries.items():
-            if problem := next(entry.problems(), ""):
-                self.warnings.append(f"{'/'.join(key)} could not be written again: {problem}")
+            if reason := next(entry.problems(), ""):
+                self.warnings.append(f"{'/'.join(key)} could not be written again: {reason}")
 
     def check_configuration(
         self, paths: Sequence[str], agent_flags: Sequence[str], running: Mapping[str, object]
@@ -281,6 +284,14 @@ class Findings(Struct):
         if paths and not sources:
             self.unchecked.append(f"No .hcl or .json file could be read in {', '.join(paths)}")
         return sources
+
+
+def _registration_problem(service: NodeService, stored: NodeService | None) -> Refusal | None:
+    try:
+        prepared_service(service, stored)
+    except ProconsulError as error:
+        return Refusal(str(error))
+    return None
 
 
 def _members_in(tables: Tables) -> list[ClusterMember]:

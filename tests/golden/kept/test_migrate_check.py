@@ -152,3 +152,12 @@ def test_keys_that_a_url_could_name_differently_are_found() -> None:
         fsm.apply(index, encode_command(MessageType.KVS, request))
     findings.check_snapshot(io.BytesIO(archive_of(3, b"".join(fsm.snapshot()))))
     assert findings.odd_keys == ["key/a ", "key/a/../b"]
+
+
+def test_a_stored_service_that_we_would_not_take_anew_gets_a_warning() -> None:
+    service = {"ID": "web", "Service": "web", "Kind": "connect-proxy"}
+    record = bytes([MessageType.REGISTER]) + pack({"Node": "n", "Service": service})
+    findings = Findings()
+    findings.check_snapshot(io.BytesIO(archive_of(1, pack({"LastIndex": 1}) + record)))
+    assert findings.verdict == "safe"
+    assert "service/web on n could not be changed" in str(findings.warnings)
