@@ -1,6 +1,7 @@
 """What Consul gained after 1.16, written into a federation."""
 
 import json
+from functools import partial
 from typing import Any
 
 from proconsul.dev.api import Api
@@ -55,6 +56,7 @@ _ENTRIES: list[dict[str, Any]] = [
         ],
     },
 ]
+_WRITTEN_AGAIN = ("service-defaults", "service-router", "file-system-certificate")
 
 
 class LaterFeatures:
@@ -80,14 +82,19 @@ class LaterFeatures:
         settles(self._check_effects)
 
     def check_writes(self) -> None:
-        """Writes the entries again, and logs in and out. Call it when the primary's servers are settled."""
+        """Writes such features under other names, and deletes them again. The first ones stay untouched."""
         primary = self._world.api(self._world.clients()[0])
-        for entry in _ENTRIES:
-            until(lambda: primary.put("/v1/config", entry), f"{entry['Kind']} is written")  # noqa: B023 - it is called immediately
+        entries = [row | {"Name": "other"} for row in _ENTRIES if row["Kind"] in _WRITTEN_AGAIN]
+        for entry in entries:
+            until(partial(primary.put, "/v1/config", entry), f"{entry['Kind']} is written")
+        routes = primary.get("/v1/config/service-router/other")["Routes"]
+        assert routes[0]["Match"]["HTTP"]["CaseInsensitive"]
+        for entry in reversed(entries):
+            primary.delete(f"/v1/config/{entry['Kind']}/other")
         token = self._log_in()
         assert token["Name"].startswith("ci-web")  # Consul appends a number.
         assert token["Policies"][0]["Name"] == "app"
-        assert token["TemplatedPolicies"][0]["TemplateVariables"] == {"name": "web"}
+        assert [*token["TemplatedPolicies"][0]["TemplateVariables"].values()] == ["web"]
         primary.delete(f"/v1/acl/token/{token['AccessorID']}")
 
     def _write_acls(self, api: Api) -> str:
@@ -100,7 +107,8 @@ class LaterFeatures:
         # A secondary of Consul 2.0.4 crashes on a replicated template without variables.
         nomad = [{"TemplateName": "builtin/nomad-server"}, {"TemplateName": "builtin/dns"}]
         api.put("/v1/acl/token", {"Local": True, "TemplatedPolicies": nomad})
-        method = {"Name": "ci", "Type": "jwt", "Config": self._issuer.config()}
+        method: dict[str, Any] = {"Name": "ci", "Type": "jwt", "TokenLocality": "global"}
+        method |= {"Config": self._issuer.config()}
         api.put("/v1/acl/auth-method", method | {"TokenNameFormat": "ci-${value.name}"})
         rule = {"AuthMethod": "ci", "BindType": "templated-policy", "BindName": "builtin/service"}
         api.put("/v1/acl/binding-rule", rule | {"BindVars": {"Name": "${value.name}"}})

@@ -22,7 +22,7 @@ from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.current import guide_steps
 from tests.current.meshed_federation import MeshedFederation, federation_spec
-from tests.current.stored_rows import assert_same_rows, stored_rows
+from tests.current.stored_rows import assert_same_fields, stored_fields
 from tests.e2e.deployment_checks import acl_replication_tells_the_truth, leaf_chains
 from tests.e2e.deployments import CURRENT, OURS
 from tests.e2e.e2e_support import first_servers, leader_of, nothing_exchanged, status_shows
@@ -47,11 +47,11 @@ def test_a_used_federation_becomes_ours_and_goes_back(worlds: Worlds) -> None:
         try:
             federation.check_progress()
             before = _lasting_state(world)
-            rows = stored_rows(world, federation.version)
+            fields = stored_fields(world, federation.version)
             for software in (OURS, CURRENT):
                 for datacenter in ("dc2", "dc1"):
                     _migrate(federation, datacenter, software)
-                assert_same_rows(rows, stored_rows(world, federation.version))
+                assert_same_fields(fields, stored_fields(world, federation.version))
         finally:
             federation.load.close()
             _print_counts(federation.load)

@@ -11,7 +11,7 @@ from proconsul.testing.worlds import Worlds
 from tests.current.guide_steps import migrate_by_snapshot
 from tests.current.meshed_federation import MeshedFederation, federation_spec
 from tests.current.snapshot_site import TO_ADMIN, TO_DB, MeshedSite, meshed_site
-from tests.current.stored_rows import assert_same_rows, stored_rows
+from tests.current.stored_rows import assert_same_fields, stored_fields
 from tests.e2e.deployment_checks import acl_replication_tells_the_truth
 from tests.interop.acl_support import acl_ready, call, call_json, cli
 from tests.interop.agent_support import OURS, AgentProcess, until
@@ -78,10 +78,11 @@ def test_a_federation_becomes_ours_by_snapshot_and_goes_back(worlds: Worlds) -> 
     consul = Software.CURRENT_CONSUL
     with worlds(federation_spec(consul, consul, primary_servers=3)) as world:
         federation = MeshedFederation(world, uses_later_features=True)
-        rows = stored_rows(world, federation.version)
+        for client in world.clients():
+            world.api(client).kv_put("kept/colour", "blue")
+        fields = stored_fields(world, federation.version)
         for software in (Software.PROCONSUL, consul):
             for datacenter in ("dc2", "dc1"):
-                print("[measured]", datacenter, software, flush=True)
                 migrate_by_snapshot(world, datacenter, software, federation.version)
                 federation.restart_envoys(datacenter)
                 proof.whole(world)
@@ -91,4 +92,4 @@ def test_a_federation_becomes_ours_by_snapshot_and_goes_back(worlds: Worlds) -> 
                 if federation.later:
                     federation.later.check()
                     federation.later.check_writes()
-            assert_same_rows(rows, stored_rows(world, federation.version))
+            assert_same_fields(fields, stored_fields(world, federation.version))
