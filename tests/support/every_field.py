@@ -6,7 +6,6 @@ own tests. Resources and the kinds that we lack are kept as bytes.
 
 import re
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgpack
@@ -14,7 +13,7 @@ from msgspec import Raw, Struct, inspect
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import Release
-from proconsul.domain.base import decode, encode, is_nil, raw_bytes
+from proconsul.domain.base import decode, is_nil, raw_bytes
 from proconsul.domain.catalog.types import ServiceName
 from proconsul.domain.fields import BYTE_FIELDS, declared_fields
 from proconsul.domain.log.commands import COMMAND_TYPES
@@ -40,7 +39,11 @@ _ALWAYS = {
     r"raw_.*(time|_at|not_after|not_before)$": raw_bytes(encode_time(2 * 10**18)),
     f"({'|'.join(BYTE_FIELDS)})$": raw_bytes(b"bytes"),
     r"(^|\.)(config|arguments)$": {"protocol": "http"},
+    "provider_instance$": {"InstanceName": "x", "CertificateName": "x"},
+    "template_name$": "builtin/service",
 }
+_NOT_COMPARED = r"SYSTEM_METADATA|REGISTER\.Locality|bound-api-gateway\.Hash"
+"""Only our snapshot has a guard, Consul saves no node's locality, and it computes the hash anew."""
 
 
 class Sample(NamedTuple):
@@ -58,7 +61,7 @@ def _entry(kind: str, values: dict[str, Any] | None = None, omitted: str = "^$")
 
 _GLOBAL = {"^name$": "global", "mutual_tls_mode": "strict"}
 _SAMPLES = (
-    Sample(M.REGISTER, {r"service\.kind$": "connect-proxy", r"service_id$": "x", "sidecar_service": {"Name": "x"}},
+    Sample(M.REGISTER, {r"service\.kind$": "connect-proxy", "sidecar_service": {"Name": "x"}},
            r"skip_node_update|^\.checks"),
     Sample(M.SESSION, {"^op$": "create", "behavior": "release", "ttl": "10s"}),
     Sample(M.KVS, {"^op$": "lock", r"\.session$": ID}),
@@ -69,14 +72,16 @@ _SAMPLES = (
     Sample(M.ACL_ROLE_SET),
     Sample(M.ACL_AUTH_METHOD_SET),
     Sample(M.ACL_BINDING_RULE_SET),
-    Sample(M.ACL_TOKEN_SET, omitted="cas$|from_replication"),
-    Sample(M.CONNECT_CA, {"^op$": "set-roots-config", "^index$": 0, r"^config$": None}, r"^\.index|config\.modify"),
+    Sample(M.ACL_TOKEN_SET, omitted=r"cas$|from_replication|tokens\.type$"),
+    Sample(M.CONNECT_CA, {"^op$": "set-roots-config", "^config$": None}, r"^\.index|config\.modify"),
     Sample(M.CONNECT_CA, {"^op$": "set-provider-state"}),
     Sample(M.FEDERATION_STATE, {"^op$": "upsert", "sidecar_service": {"Name": "x"}}),
     _entry(c.PROXY_DEFAULTS, _GLOBAL),
     _entry(c.SERVICE_DEFAULTS, {"mutual_tls_mode": "strict"}),
-    _entry(c.SERVICE_RESOLVER, {"^name$": "subsets", "default_subset": "key", r"failover.*subset$": ""}, r"\.redirect"),
-    _entry(c.SERVICE_RESOLVER, {"^name$": "moved", r"service$": "subsets", "subset$": "key"}, r"^\.(?!redirect|name|kind)|\.peer$"),
+    _entry(c.SERVICE_RESOLVER, {"^name$": "subsets", "default_subset": "key", r"failover.*subset$": ""},
+           r"\.redirect"),
+    _entry(c.SERVICE_RESOLVER, {"^name$": "moved", r"service$": "subsets", "subset$": "key"},
+           r"^\.(?!redirect|name|kind)|\.peer$"),
     _entry(c.SERVICE_RESOLVER, {"^name$": "peered"}, r"^\.(?!redirect|name|kind)|subset$|datacenter$"),
     _entry(c.SERVICE_SPLITTER, {r"service$": "subsets", "subset$": "key", "weight": 100.0}),
     _entry(c.SERVICE_ROUTER, {r"service$": "subsets", "subset$": "key"}),
@@ -115,7 +120,10 @@ def _request(sample: Sample) -> Any:
 def commands() -> list[bytes]:
     """Returns the log entries, without guards. They begin at `FIRST_INDEX`."""
     flags = {"virtual-ips": "true", "intention-format": "config-entry"}
-    rows = (SystemMetadataRequest(op="upsert", entry=SystemMetadataEntry(*flag)) for flag in flags.items())
+    rows = (
+        SystemMetadataRequest(op="upsert", entry=SystemMetadataEntry(*flag))
+        for flag in flags.items()
+    )
     return [
         *(encode_command(M.SYSTEM_METADATA, row) for row in rows),
         *(encode_command(sample.command, _request(sample)) for sample in _SAMPLES),
@@ -127,7 +135,8 @@ def applied(log: list[bytes]) -> Fsm:
     fsm = Fsm()
     for index, command in enumerate(log, FIRST_INDEX):
         result = fsm.apply(index, command)
-        assert result is not False and not isinstance(result, Exception), (result, command[:80])
+        is_refused = result is False or isinstance(result, Exception)
+        assert not is_refused, (result, command[:80])
     return fsm
 
 
@@ -147,7 +156,9 @@ def leaves(state: bytes) -> set[Leaf]:
     for record in records:
         if record[0] == M.CONFIG_ENTRY:
             _, kind, body = open_request(record[1:])
-            found.update(_leaves(kind, decode(body, c.ENTRY_TYPES[kind]), c.ENTRY_TYPES[kind].NEEDS))
+            found.update(
+                _leaves(kind, decode(body, c.ENTRY_TYPES[kind]), c.ENTRY_TYPES[kind].NEEDS)
+            )
         elif type_ := _row_type(record[0]):
             found.update(_leaves(M(record[0]).name, decode(record[1:], type_), Capability.NONE))
     return found
@@ -178,11 +189,15 @@ def _leaves(path: str, value: Any, needs: Capability) -> Iterator[Leaf]:
 
 def miscredited(release: Release, ours: bytes, theirs: bytes) -> dict[str, list[str]]:
     """Compares our snapshot with what a Consul has made of the same rows."""
-    sent = leaves(ours)
-    kept = leaves(theirs)
+    sent, kept = (
+        {leaf for leaf in leaves(state) if not re.match(_NOT_COMPARED, leaf.path)}
+        for state in (ours, theirs)
+    )
     found = {
         "credited, but lost": {leaf.path for leaf in sent - kept if release.has(leaf.needs)},
-        "kept, but not credited": {leaf.path for leaf in sent & kept if not release.has(leaf.needs)},
+        "kept, but not credited": {
+            leaf.path for leaf in sent & kept if not release.has(leaf.needs)
+        },
         "only in Consul": {leaf.path for leaf in kept - sent},
     }
     return {problem: sorted(paths) for problem, paths in found.items() if paths}
@@ -191,8 +206,8 @@ def miscredited(release: Release, ours: bytes, theirs: bytes) -> dict[str, list[
 def assert_credited(release: Release, by_log: bytes, by_snapshot: bytes) -> None:
     """Checks Consul's snapshots after it has applied `commands`, and after it has restored ours."""
     ours = b"".join(applied(commands()).snapshot(release))
-    assert miscredited(release, ours, by_log) == {}
-    assert miscredited(release, ours, by_snapshot) == {}
+    assert not (found := miscredited(release, ours, by_log)), found
+    assert not (found := miscredited(release, ours, by_snapshot)), found
 
 
 def as_saved_for(release: Release, state: bytes) -> bytes:
