@@ -62,7 +62,7 @@ def assert_same_fields(before: set[str], after: set[str]) -> None:
         f"{'-' if line in before else '+'} {line[:300]}" for line in sorted(before ^ after)
     ]
     assert any("service-intentions" in line for line in before)
-    print("DIFF", len(before), *different, sep="\n")
+    assert not different, "\n".join(different)
 
 
 def _lines(datacenter: str, record: str) -> Iterator[str]:

@@ -136,7 +136,10 @@ def _lasting_state(world: World) -> dict[str, Any]:
             "config/service-intentions",
         ):
             # A new leader of Consul in a secondary may write equal rows again.
-            ignored = {} if client.is_primary else {"ModifyIndex": 0}
+            ignored: dict[str, int] = {} if client.is_primary else {"ModifyIndex": 0}
+            ignored["TemplatedPolicies"] = (
+                0  # They gain empty variables. `stored_fields` compares them.
+            )
             state[f"{name} {path}"] = [row | ignored for row in api.get(f"/v1/{path}")]
         roots = api.get("/v1/connect/ca/roots")
         state[f"{name} root"] = roots["TrustDomain"], roots["ActiveRootID"]
