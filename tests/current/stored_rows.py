@@ -68,8 +68,8 @@ def assert_same_fields(before: set[str], after: set[str]) -> None:
 def _lines(datacenter: str, record: str) -> Iterator[str]:
     type_, _, text = record.partition(" ")
     row = ast.literal_eval(text)
-    if (service := row.get(b"Service")) and b"Ports" in service:
-        service.pop(b"Port", None)  # We also store the default among them.
+    if type_ == "REGISTER" and b"Ports" in row.get(b"Service", ()):
+        row[b"Service"].pop(b"Port", None)  # We also store the default among them.
     fields = dict(_flatten(row))
     keys = ".Node", ".Service.ID", ".Check.CheckID", ".Key", ".Kind", ".Name", ".AccessorID"
     keys += (".Service.ServiceName.Name",)
