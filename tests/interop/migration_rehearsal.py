@@ -10,12 +10,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
+from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until, version_of
 from tests.support.certs import CertificateFiles, TestAuthority
 
 ROOT = "00000000-0000-4000-8000-000000000001"
 _ACL = {"enabled": True, "default_policy": "deny", "token_ttl": "1ms"}
-_LOST = {"redirected", "alias", "revoked", "raw", "forgotten", "unreported", "edge"}
+_LOST = {"redirected", "alias", "revoked", "forgotten", "unreported"}
 
 
 class _Guarded(BaseHTTPRequestHandler):
@@ -100,20 +100,23 @@ def check_predictions(consul: tuple[str, ...], path: Path, **harmless: dict[str,
             _register(server, client, name, Check=usual | check)
         _register(server, client, "alias", Check={"AliasService": "plain"})
         proxy = {"DestinationServiceName": "raw", "Config": {"envoy_tracing_json": "{}"}}
-        _register(server, client, "raw", Kind="connect-proxy", Port=1, Proxy=proxy)
+        needs_more = {"edge"} if version_of(consul) >= (2, 0) else {"edge", "raw"}
+        if "raw" in needs_more:  # Consul 2.0.4 refuses it itself.
+            _register(server, client, "raw", Kind="connect-proxy", Port=1, Proxy=proxy)
+        lost = _LOST | needs_more
         _register(server, client, "edge", Kind="mesh-gateway", Port=2)
         _register(server, client, "unreported", Check={"TTL": "1h", "Status": "passing"})
         accessor = _register(server, client, "revoked")
         kept = {"consul", "plain", "twofold", "wildcard", *harmless}
-        until(lambda: _healthy(server) == kept | _LOST)
+        until(lambda: _healthy(server) == kept | lost)
         server.request("DELETE", f"/v1/acl/token/{accessor}")
         until(lambda: server.get("/v1/operator/autopilot/health"))
 
         report = _check(server)
         assert (report["Verdict"], report["OtherAgents"]) == ("incomplete", ["c"]), report
-        assert "service/raw on c" in str(report["Differences"])
+        assert all(f"service/{name} on c" in str(report["Differences"]) for name in needs_more)
         obstacles = "\n".join(_check(client, "-agent-only")["Obstacles"])
-        assert set(re.findall(r"The (?:service |check service:)(\w+)", obstacles)) == _LOST, (
+        assert set(re.findall(r"The (?:service |check service:)(\w+)", obstacles)) == lost, (
             obstacles
         )
         assert "DNS would not find" in obstacles
@@ -133,5 +136,5 @@ def check_predictions(consul: tuple[str, ...], path: Path, **harmless: dict[str,
                 if row["Type"] != "ttl"
             )
         )
-        # Only our servers refuse these two.
-        until(lambda: _healthy(server) == kept | {"raw", "edge"})
+        # Only our servers refuse these.
+        until(lambda: _healthy(server) == kept | needs_more)

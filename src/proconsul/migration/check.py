@@ -5,6 +5,7 @@ import asyncio
 from proconsul.client import Client
 from proconsul.migration.access import check_access
 from proconsul.migration.differences import check_differences
+from proconsul.migration.edge import check_remaining_agents
 from proconsul.migration.findings import Findings
 from proconsul.migration.handshakes import check_handshakes
 from proconsul.migration.other_agents import check_other_agents
@@ -73,5 +74,6 @@ def _evaluate(findings: Findings, *, agents_checked: bool) -> None:
     check_access(findings)
     check_peerings(findings)
     check_differences(findings)
+    check_remaining_agents(findings)
     check_way_back(findings)
     asyncio.run(check_handshakes(findings))

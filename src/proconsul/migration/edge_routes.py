@@ -28,7 +28,7 @@ def has_prefix(rule: HTTPRouteRule) -> bool:
 
 
 def may_have_no_weight(rule: HTTPRouteRule) -> bool:
-    """Consul stores 0 as 1, so its state does not show which of them the entry's source has."""
+    """Consul 1.16 stores 0 as 1, and 2.0 an omitted weight as 0. Neither shows what the source has."""
     weights = [service.weight for service in rule.services or ()]
     return len(weights) > 1 and min(weights) <= 1
 

@@ -5,16 +5,18 @@ from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.filters.network.http_connection_manager.v3 import http_connection_manager_pb2
 
 from proconsul.domain.acl.types import ACLAuthMethod
+from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.interfaces.dns.questions import lookup_of
 from proconsul.mesh.envoy.resources import LISTENER
 from proconsul.mesh.envoy.tls import calling_external
 from proconsul.migration.differences import check_differences
-from proconsul.migration.findings import Findings
+from proconsul.migration.edge import check_remaining_agents
+from proconsul.migration.findings import PROCONSUL, ClusterMember, Findings
 from proconsul.migration.handshakes import check_handshakes
 from proconsul.state.table import AUTH_METHODS
 from proconsul.wire import dns
-from tests.support.edge_entries import EdgeState, Json, gateway
+from tests.support.edge_entries import EdgeState, Json, gateway, http_route, protocol, rule
 from tests.unit.mesh.proxycfg.test_api_gateway import edge, store
 
 
@@ -72,3 +74,21 @@ def test_a_name_below_api_gateway_is_no_lookup_of_a_service_and_named() -> None:
     assert lookup_of(dns.name_of("web.ingress"), dns.A, "dc1")
     assert lookup_of(dns.name_of("web.api-gateway"), dns.A, "dc1") is None
     assert _named("DNS has no names below api-gateway.consul", gateway()) == ["api-gateway/edge"]
+
+
+@pytest.mark.parametrize("version", ["2.0.4", PROCONSUL])
+def test_what_a_gateway_lacks_until_its_agent_is_replaced_is_named(version: str) -> None:
+    tls = {"SDS": {"ClusterName": "sds", "CertResource": "site"}}
+    route = http_route("r", rule("web", Filters={"RetryFilter": {"NumRetries": 1}}))
+    state = EdgeState(protocol("web"), gateway() | {"TLS": tls}, gateway(name="plain"), route)
+    state.fsm.store.tables.services["n"] = {
+        name: NodeService("api-gateway", name, name) for name in ("edge", "plain")
+    }
+    members = [ClusterMember("s", "2.0.4", "server"), ClusterMember("n", version, "client")]
+    findings = Findings(members, store=state.fsm.store)
+    check_remaining_agents(findings)
+    expected = (
+        [] if version == PROCONSUL else ["give api-gateway/edge no", "RetryFilter of http-route/r"]
+    )
+    found = findings.obstacles + findings.warnings
+    assert all(part in text for part, text in zip(expected, found, strict=True))
