@@ -5,8 +5,7 @@ A test fails if a line of that page has neither a detector here, nor a reason wh
 
 from operator import attrgetter
 
-from proconsul.config.tls import has_open_server_port
-from proconsul.domain.acl import bindings
+from proconsul.domain.acl import bindings, oidc
 from proconsul.domain.acl.claims import lacks_audiences
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.mesh.config_entries.extensions import scope
@@ -14,7 +13,8 @@ from proconsul.mesh.proxycfg.patterns import route_problem
 from proconsul.migration import detectors as d
 from proconsul.migration.detectors import Difference
 from proconsul.migration.edge import EDGE_DIFFERENCES
-from proconsul.migration.findings import Findings, is_foreign_alias, is_renamed_gateway
+from proconsul.migration.findings import Findings
+from proconsul.migration.other_agents import is_foreign_alias, is_renamed_gateway
 from proconsul.migration.permissions import narrowed_allowances, widened_denials
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, INTENTIONS, POLICIES
 
@@ -111,12 +111,6 @@ DIFFERENCES = (
         d.rows_where(AUTH_METHODS, lacks_audiences),
     ),
     Difference(
-        "A server whose ACLs deny founds no cluster without a word on verify_incoming",
-        lambda findings: (
-            ["verify_incoming"] if findings.config and has_open_server_port(findings.config) else []
-        ),
-    ),
-    Difference(
         "JWTSupportedAlgs and BoundIssuer apply to every source of keys",
         d.rows_where(AUTH_METHODS, lambda method: method.type == "jwt"),
     ),
@@ -129,6 +123,17 @@ DIFFERENCES = (
                 "auto_config.rules",
                 lambda rules: rules and "matches" in str(rules.assertions),
             ),
+        ),
+    ),
+    Difference(
+        "Sign-ins have no client assertions",
+        d.rows_where(AUTH_METHODS, lambda method: method.type == oidc.TYPE),
+    ),
+    Difference(
+        "A terminating gateway reads its certificate files once",
+        d.entries_where(
+            "terminating-gateway",
+            lambda entry: any(row.ca_file or row.cert_file for row in entry.services or ()),
         ),
     ),
     Difference("Calls to other datacenters have a deadline", d.other_datacenters),

@@ -1,9 +1,11 @@
-"""Finds the gateways and routes that would notice a migration, in either direction (docs/design/calls.md)."""
+"""Finds the gateways and routes that would notice a migration (docs/design/calls.md)."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import cast
 
 from proconsul.compat.releases import CONSUL_1_16
+from proconsul.domain.catalog.types import ConnectProxyConfig
+from proconsul.domain.consul_gateways import gateways_for_consul
 from proconsul.domain.golang.regexp import RegexpError
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener
@@ -29,42 +31,45 @@ from proconsul.mesh.envoy.edge.backends import ALL_REQUESTS, backend_routes
 from proconsul.migration import detectors as d
 from proconsul.migration import edge_routes
 from proconsul.migration.detectors import Difference
-from proconsul.migration.findings import Findings
+from proconsul.migration.findings import PROCONSUL, Findings
+from proconsul.util.gocase import go_lower
 
 _ANY_DATACENTER = "dc1"
 """A snapshot does not name its datacenter, and protocols are the same in all."""
-_EDGE_KINDS = tuple(kind for kind, cls in c.ENTRY_TYPES.items() if issubclass(cls, c.EdgeEntry))
+_SERVER_HEADER = ("envoy_server_header_name", "envoy_suppress_envoy_headers")
+EDGE_KINDS = tuple(kind for kind, cls in c.ENTRY_TYPES.items() if issubclass(cls, c.EdgeEntry))
 
 
-def check_way_back(findings: Findings) -> None:
-    """Adds a warning for each entry of a gateway that Consul 1.16 could not store, or would refuse."""
-    for kind in _EDGE_KINDS:
-        for entry in findings.store.config_entries.all(kind).value:
-            findings.warnings += (
-                f"Before going back to Consul 1.16, {remedy}" for remedy in _remedies(entry)
-            )
-
-
-def _remedies(entry: c.ConfigEntry) -> Iterator[str]:
-    name = _label(entry)
-    if not CONSUL_1_16.has(entry.NEEDS):
-        yield f"delete {name} and replace its effect, because that release lacks the kind"
+def check_remaining_agents(findings: Findings) -> None:
+    """Adds what the proxies on agents of Consul would lack once the servers are ours."""
+    release = findings.consul_release
+    tables = findings.store.tables
+    if release is None or findings.is_by_snapshot:
         return
-    if fields := sorted(
-        {path for path, needs in requirements(entry) if not CONSUL_1_16.has(needs)}
-    ):
-        yield f"remove {', '.join(fields)} from {name}"
-    match entry:
-        case c.HTTPRouteConfigEntry() if any("*" in host for host in entry.hostnames or ()):
-            yield f"move the wildcard in the Hostnames of {name} to a listener"
-        case c.APIGatewayConfigEntry():
-            if entry.has_later_protocol:
-                yield f"change the protocols http2 and grpc in {name} to http"
-            hostnames = {(row.port, row.hostname) for row in entry.listeners or ()}
-            if len(dict(hostnames)) < len(hostnames):
-                yield f"give each Hostname of {name} a port of its own"
-        case _:
-            pass
+    replaced = {go_lower(row.name) for row in findings.members if row.version == PROCONSUL}
+    proxies = [
+        service
+        for node, services in tables.services.items()
+        for service in services.values()
+        if service.kind and node not in replaced
+    ]
+    gateways = {go_lower(row.service) for row in proxies if row.kind == c.API_GATEWAY}
+    stored = list(tables.config_entries.values())
+    reads_files = release.has(c.FileSystemCertificateConfigEntry.NEEDS)
+    sent = gateways_for_consul(stored, stored, reads_files=reads_files)
+    for entry, as_sent in zip(stored, sent, strict=True):
+        if entry.KIND == c.API_GATEWAY and as_sent != entry and go_lower(entry.name) in gateways:
+            findings.obstacles.append(
+                f"Our servers would give {_label(entry)} no listeners while its agent runs Consul:"
+                " replace the gateway's agents before the servers"
+            )
+        elif (entry.KIND == c.HTTP_ROUTE and gateways) or (entry.KIND == c.MESH and proxies):
+            later = {path for path, needs in requirements(entry) if not CONSUL_1_16.has(needs)}
+            if later:
+                findings.warnings.append(
+                    f"Under our servers, proxies on agents of Consul lack {', '.join(sorted(later))} of"
+                    f" {_label(entry)}: to avoid that, replace their agents before the servers"
+                )
 
 
 def _label(entry: c.ConfigEntry) -> str:
@@ -193,8 +198,14 @@ def _redirecting_gateways(findings: Findings) -> Iterator[str]:
             yield _label(binding.gateway)
 
 
+def _sets_server_header(proxy: c.ProxyConfigEntry | ConnectProxyConfig) -> bool:
+    return any(
+        value and key.lower() in _SERVER_HEADER for key, value in (proxy.config or {}).items()
+    )
+
+
 def _invalid_entries(findings: Findings) -> Iterator[str]:
-    for kind in _EDGE_KINDS:
+    for kind in EDGE_KINDS:
         yield from d.entries_where(kind, lambda entry: any(entry.problems()))(findings)
 
 
@@ -251,6 +262,14 @@ EDGE_DIFFERENCES = (
     Difference(
         "Invalid routes, gateways and certificates are refused", _invalid_entries, is_obstacle=True
     ),
+    Difference(
+        "An API gateway passes Server on",
+        d.either(
+            d.entries_where("proxy-defaults", _sets_server_header),
+            d.services_where(lambda service: _sets_server_header(service.proxy)),
+        ),
+    ),
+    Difference("DNS has no names below api-gateway.consul", d.entries_where(c.API_GATEWAY)),
     Difference("An API gateway limits slow and idle visitors", _on_listeners(_all_routes)),
     Difference(
         "API and ingress gateways believe forwarding headers only from trusted proxies",

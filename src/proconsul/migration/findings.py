@@ -7,32 +7,36 @@ from typing import BinaryIO
 from msgspec import Struct, field
 
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import CONSUL_1_9, THIS_BUILD, Support, consul_release, support_of
+from proconsul.compat.releases import (
+    THIS_BUILD,
+    Release,
+    Support,
+    consul_release,
+    support_of,
+)
 from proconsul.config import support, unused
 from proconsul.config.load import load_config
 from proconsul.config.merge import merge
 from proconsul.config.sources import BYPRODUCTS, ConfigSource, read_paths
-from proconsul.domain.acl.raw_envoy import raw_settings_of
-from proconsul.domain.catalog.bounds import excess_in_service
-from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeService
+from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.log.messages import MessageType
 from proconsul.mesh.envoy.escape_hatches import unreadable_resources
 from proconsul.raft.snapshot_archive import stream_state
-from proconsul.runtime.snapshot_memory import MemoryGuard
+from proconsul.runtime.snapshot_memory import MemoryGuard, SnapshotTooLargeError
+from proconsul.server.catalog.registration import prepared_service
 from proconsul.settings.agent import AgentConfig
 from proconsul.state.errors import FsmError
-from proconsul.state.portability import examine, proxy_configs, unshareable
+from proconsul.state.portability import examine, proxy_configs
+from proconsul.state.restore import MemoryCheck
 from proconsul.state.store import Store
 from proconsul.state.table import POLICIES
 from proconsul.state.tables import Tables
 from proconsul.util.address import Address
-from proconsul.util.errors import ConfigError
-from proconsul.util.steps import run_to_completion
+from proconsul.util.errors import ConfigError, ProconsulError
+from proconsul.util.refusal import Refusal
 
 PROCONSUL = "proconsul"
 """Takes the place of the version of an agent that has been replaced already."""
-_RISKY_CHECKS = ("http", "grpc", "h2ping", "script", "docker")
-"""Their result here depends on certificates, headers or settings that the catalog does not show."""
 _FLAGS = {
     "data_dir": "data-dir",
     "datacenter": "datacenter",
@@ -82,6 +86,10 @@ class Findings(Struct):
     config: AgentConfig | None = None
     is_by_snapshot: bool = False
     """True if the verdict is about the restore of a snapshot, so that no server shares a quorum."""
+    is_agent_only: bool = False
+    """True if the verdict is about one agent, for either kind of migration."""
+    templates: dict[str, str] | None = None
+    """The rules of Consul's templated policies, by name. None if no agent was asked."""
 
     @property
     def has_acls(self) -> bool:
@@ -98,6 +106,12 @@ class Findings(Struct):
         return [m for m in self.members if m.role == "server" and m.version != PROCONSUL]
 
     @property
+    def consul_release(self) -> Release | None:
+        """What all servers of Consul can store, or None if there are none."""
+        versions = [server.version for server in self.consul_servers]
+        return consul_release(*versions) if versions else None
+
+    @property
     def voters(self) -> list[ClusterMember]:
         """The servers that will vote after the migration."""
         return [m for m in self.members if m.role == "server" and not m.is_read_replica]
@@ -105,10 +119,16 @@ class Findings(Struct):
     def _lacks(self, feature: str, entries: Iterable[str]) -> None:
         self.missing.setdefault(feature, set()).update(entries)
 
-    def _obstructs_rolling(self, obstacle: str) -> None:
-        if self.is_by_snapshot:
+    def obstructs_rolling(self, obstacle: str) -> None:
+        """Adds a warning instead, unless the verdict is about a datacenter's rolling migration."""
+        if self.is_by_snapshot or self.is_agent_only:
             self.warnings.append(f"This rules out only a rolling migration: {obstacle}")
         else:
+            self.obstacles.append(obstacle)
+
+    def would_not_start(self, reason: object) -> None:
+        """Adds an obstacle, unless another part of the check has found the same."""
+        if (obstacle := f"The agent would not start: {reason}") not in self.obstacles:
             self.obstacles.append(obstacle)
 
     def check_versions(self) -> None:
@@ -126,7 +146,7 @@ class Findings(Struct):
                     f"Consul {version} is Enterprise: change to the community edition first"
                 )
             elif level is Support.REFUSED:
-                self._obstructs_rolling(
+                self.obstructs_rolling(
                     f"Consul {version} is unknown to proconsul, so migrate by snapshot"
                 )
             elif level is Support.UNTESTED:
@@ -142,7 +162,7 @@ class Findings(Struct):
         """
         _, chunks = stream_state(archive)
         try:
-            tables, ineffective = examine(chunks, self._note_key, check_memory=MemoryGuard().check)
+            tables, ineffective = examine(chunks, self._note_key, check_memory=self._memory_check())
         except FsmError as error:
             self.obstacles.append(str(error))
             return
@@ -162,6 +182,22 @@ class Findings(Struct):
                 f"Stopping an agent can end its sessions and locks. These have some: {', '.join(holders)}"
             )
 
+    def _memory_check(self) -> MemoryCheck:
+        """Returns a guard for our own reading. On a server, it also applies that of a restore."""
+        reading = MemoryGuard()
+        restores = [MemoryGuard(is_rehearsal=True)] if self.config and self.config.server else []
+
+        def check(chunk_bytes: int, unfinished_bytes: int, key_bytes: int) -> None:
+            reading.check(chunk_bytes, unfinished_bytes, key_bytes)
+            try:
+                for restore in restores:
+                    restore.check(chunk_bytes, unfinished_bytes, key_bytes)
+            except SnapshotTooLargeError as error:
+                restores.clear()
+                self.warnings.append(f"Unless Consul frees enough, the state will not fit: {error}")
+
+        return check
+
     def _check_acls(self) -> None:
         if self.has_acls and self.config and self.config.server and not self.config.acl.enabled:
             self.warnings.append(
@@ -173,63 +209,30 @@ class Findings(Struct):
             self.odd_keys.append(f"key/{key}")
 
     def _check_quorum(self, tables: Tables) -> None:
-        versions = [server.version for server in self.consul_servers]
-        release = consul_release(*versions) if versions else THIS_BUILD
-        has_old_rules = release.has(Capability.LEGACY_RULES)
+        has_old_rules = (self.consul_release or THIS_BUILD).has(Capability.LEGACY_RULES)
         if not (self.is_by_snapshot or has_old_rules or tables.rules.allocates_virtual_ips):
             self.warnings.append(
                 "Consul has not turned on virtual IPs, as with connect.enabled = false. Until one of our "
                 "servers has led, they apply its log as 1.8 does, and their blocking indexes differ: "
                 "let the first one lead with `operator raft transfer-leader -id ID`"
             )
-        if versions and (found := run_to_completion(unshareable(tables, release))):
-            if release is CONSUL_1_9:
-                self._obstructs_rolling(
-                    f"Upgrade to Consul 1.16 first, because the state has {found}"
-                )
-            else:
-                self.warnings.append(
-                    f"The way back is by snapshot only, because the state has {found}"
-                )
 
     def _check_mesh(self, tables: Tables) -> None:
         for node, services in tables.services.items():
-            self.obstacles += (
-                f"service/{key[:200]} on {node} could not be registered again: {excess}"
-                for key, row in services.items()
-                if (excess := excess_in_service(row))
-            )
+            for key, row in services.items():
+                name = f"service/{key[:200]} on {node}"
+                if problem := _registration_problem(row, stored=row):
+                    self.obstacles.append(f"{name} could not be registered again: {problem}")
+                elif problem := _registration_problem(row, stored=None):
+                    self.warnings.append(f"{name} could not be changed: {problem}")
         for name, config in proxy_configs(tables):
             for setting in unreadable_resources(config):
                 self.obstacles.append(
                     f"{name} has an {setting} that today's Envoy cannot read: correct it"
                 )
         for key, entry in tables.config_entries.items():
-            if problem := next(entry.problems(), ""):
-                self.warnings.append(f"{'/'.join(key)} could not be written again: {problem}")
-
-    def check_other_agents(self, *, are_checked: bool) -> None:
-        """Lists the agents that must be checked on their own machines."""
-        tables = self.store.tables
-        done = {self.rehearsed, *(m.name for m in self.members if m.version == PROCONSUL)}
-        for key, node in sorted(tables.nodes.items()):
-            checks = tables.checks.get(key, {}).values()
-            services = tables.services.get(key, {})
-            if node.node in done or all(check.check_id != "serfHealth" for check in checks):
-                continue
-            self.other_agents.append(node.node)
-            risks = {f"{check.type} checks" for check in checks if check.type in _RISKY_CHECKS}
-            if self.has_acls and any(map(is_foreign_alias, checks)):
-                risks.add("alias checks")
-            if self.has_acls and any(any(raw_settings_of(row.proxy)) for row in services.values()):
-                risks.add("raw Envoy configuration")
-            if self.has_acls and any(map(is_renamed_gateway, services.values())):
-                risks.add("a mesh gateway with a name of its own")
-            if risks and not are_checked:
-                self.unchecked.append(
-                    f"{node.node} has {' and '.join(sorted(risks))}: run this there with -agent-only, and"
-                    " then here with -agents-checked"
-                )
+            if reason := next(entry.problems(), ""):
+                self.warnings.append(f"{'/'.join(key)} could not be written again: {reason}")
 
     def check_configuration(
         self, paths: Sequence[str], agent_flags: Sequence[str], running: Mapping[str, object]
@@ -283,14 +286,12 @@ class Findings(Struct):
         return sources
 
 
-def is_foreign_alias(check: HealthCheck) -> bool:
-    """Returns True for an alias check, unless it is that of a sidecar, which follows its own service."""
-    return check.type == "alias" and not check.service_id.endswith("-sidecar-proxy")
-
-
-def is_renamed_gateway(service: NodeService) -> bool:
-    """Returns True for a mesh gateway whose token needs more than `service:write`."""
-    return service.kind == MESH_GATEWAY and not service.service.startswith(MESH_GATEWAY)
+def _registration_problem(service: NodeService, stored: NodeService | None) -> Refusal | None:
+    try:
+        prepared_service(service, stored)
+    except ProconsulError as error:
+        return Refusal(str(error))
+    return None
 
 
 def _members_in(tables: Tables) -> list[ClusterMember]:
