@@ -229,12 +229,19 @@ def test_without_a_firewall_no_service_is_added_and_a_boot_closes_only_the_upstr
     report, status = machine.tries("proconsul status")
     assert status == 1
     assert "its upstreams are closed" in report
+    machine.types("systemctl stop proconsul-firewall", SLOW_S)
+    for fault in ("rules could not be installed", "proconsul-firewall is not running"):
+        until_seen(
+            machine, "sleep 3; proconsul federation status | tr -s ' \\n' ' '", fault, SLOW_S
+        )
+    machine.types("systemctl start proconsul-firewall", SLOW_S)
 
     sidecar = machine.types("systemctl show -P MainPID proconsul-sidecar@web")
     machine.types(RETURN_NFT)
     wait_for_calls(machine)
     assert who_calls(machine, UPSTREAM) == SYSTEM | {ADMIN, APP}
     assert machine.types("systemctl show -P MainPID proconsul-sidecar@web") == sidecar
+    until_seen(machine, "sleep 3; proconsul federation status && echo fine", "fine$", SLOW_S)
     machine.types("proconsul reset -force -yes", SLOW_S)
     assert "proconsul" not in machine.types("nft list tables")
 

@@ -35,6 +35,7 @@ from proconsul.app.gossip import lan_settings
 from proconsul.app.grpc import GrpcInterface
 from proconsul.app.http import HttpInterface, watch_plans
 from proconsul.app.joining import Joining
+from proconsul.app.local_faults import LocalFaults, is_system_agent
 from proconsul.app.readiness import wait_alone, wait_for_cluster
 from proconsul.app.restart_needs import RestartNeeds
 from proconsul.app.secure_ports import SecurePorts
@@ -370,6 +371,8 @@ class _Process:
         if config.agent_ca.enabled:
             restarts = RestartNeeds(config, lambda: agent.envoy_versions())  # noqa: PLW0108 - xDS replaces it
             _ = scope.supervise("restart-needs", partial(restarts.publish, agent.core.lan))
+        if is_system_agent():
+            _ = scope.supervise("local-faults", partial(LocalFaults().publish, agent.core.lan))
         for setting, push in pushes(config.telemetry, self._metrics).items():
             _ = scope.supervise(f"metrics/{setting}", push.run)
         if self._automatic is not None:

@@ -7,6 +7,8 @@ its Envoy names its instance to the agent. The agent then opens its upstreams on
 from pathlib import Path
 
 FILE = Path("/run/proconsul-firewall/closed-upstreams")
+MISSING_PREFIX = "missing-"
+"""Beside `FILE`, an empty file with this prefix stands for each table that could not be installed."""
 VARIABLE = "PROCONSUL_GUARDED_INSTANCE"
 """It is no flag, because the previous release must be able to run with our units after a failed upgrade."""
 NODE_KEY = "guarded_instance"

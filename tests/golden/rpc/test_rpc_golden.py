@@ -53,6 +53,7 @@ ELSEWHERE = {
     "Entrance.Connections",
     "Federation.TestAlerts",
     "Status.History",
+    "Status.Alerts",
     "Federation.FindingHistory",
     "Status.StateDigest",
     "Internal.PeerStreams",

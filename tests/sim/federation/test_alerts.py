@@ -8,8 +8,14 @@ from functools import partial
 from unittest import mock
 
 import pytest
+import requests
 
-from proconsul.diagnostics.alerts import transport
+from proconsul.diagnostics.alerts import receivers, transport
+from proconsul.diagnostics.alerts.job import DeliveryJob
+from proconsul.diagnostics.sites import own_site
+from proconsul.domain.diagnosis.site_report import MEMBER_LIMITS
+from proconsul.net.http.client import ClientResponse
+from proconsul.util.gourl import Url
 from tests.sim.federation.layouts import only_primary, starts_from
 from tests.sim.federation.test_site_findings import scraped, token_with
 from tests.support.alert_receiver import AlertReceiver, alert_receiver
@@ -25,13 +31,19 @@ SECRET = "s3cretS3cret"
 def receiving() -> Iterator[AlertReceiver]:
     """A simulated process may use no real socket, but a real thread may."""
 
-    def outside(call: Callable[..., None], *args: object) -> None:
+    def outside[T](call: Callable[[], T]) -> T:
         with ThreadPoolExecutor(1) as thread:
-            thread.submit(call, *args).result()
+            return thread.submit(call).result()
+
+    async def run_job(job: DeliveryJob) -> None:
+        outside(partial(transport.deliver, job)).raise_failure()
+
+    async def fetch(_method: str, url: Url, *_: object, **__: object) -> ClientResponse:
+        response = outside(partial(requests.get, url.absolute, timeout=10))
+        return ClientResponse(response.status_code, "", "", response.content)
 
     with (
-        mock.patch.object(transport, "send", partial(outside, transport.send)),
-        mock.patch.object(transport, "beat", partial(outside, transport.beat)),
+        mock.patch.multiple(receivers, run_job=run_job, fetch=fetch),
         alert_receiver() as receiver,
     ):
         yield receiver
@@ -125,6 +137,57 @@ def test_a_device_a_shop_and_the_hubs_gateway_each_give_one_message_and_one_reco
         assert ended.startswith("Ended: in dc1, ")
 
 
+@pytest.mark.ci
+@starts_from(only_primary)
+def test_a_restore_loses_no_recovery_and_repeats_no_notice(federation: Federation) -> None:
+    s1 = federation["s1"]
+    with receiving() as receiver:
+        configure(s1, receiver)
+        s1.run("people add -expires 3d ada")
+        s1.run("people add -expires 30d grace")
+        s1.run("people add -expires 3d gone")
+        s1.run("people remove gone")
+        snapshot = federation.snapshot("dc1")
+        set_device(s1, "critical")
+        notice, problem = news(federation, receiver, 110)
+        assert (notice.endswith("the token of ada"), problem) == (
+            True,
+            "Problem: in dc1, plc is down",
+        )
+        s1.run(f"snapshot restore {snapshot}")
+        assert news(federation, receiver, 110) == ["Ended: in dc1, plc is down"]
+
+
+@pytest.mark.nightly
+@starts_from(shops_and_ship)
+def test_a_stopped_unit_in_a_branch_and_a_cut_report_reach_the_status_and_the_receiver(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    monkeypatch.setattr(own_site, "MEMBER_LIMITS", MEMBER_LIMITS._replace(down=2))
+    with receiving() as receiver:
+        configure(s1, receiver)
+        t1.wait(t1.agent.core.lan.update_tags({"faults": "ssh"}))
+        assert news(federation, receiver, 120) == [
+            "Problem: in dc2, a systemd unit on t1 is stopped"
+        ]
+        for name in ("a", "b", "c", "payments"):
+            check = {"Name": name, "ServiceID": name, "Status": "critical"}
+            node = {"Node": "line", "Address": "10.0.0.1", "Check": check}
+            s1.put("/v1/catalog/register", node | {"Service": {"Service": name}})
+        s1.run("intention create web payments")
+        assert news(federation, receiver, 120) == ["2 new problems"]
+        for command in ("federation status", "federation status -all"):
+            output = " ".join(s1.try_run(command).output.split())
+            for words in (
+                "payments has no healthy",
+                "is cut to its most urgent",
+                "proconsul-ssh is not",
+            ):
+                assert words in output
+
+
 @pytest.mark.nightly
 @starts_from(shops_and_ship)
 def test_a_failing_receiver_is_a_finding_and_later_gets_only_the_difference(
@@ -139,13 +202,13 @@ def test_a_failing_receiver_is_a_finding_and_later_gets_only_the_difference(
         set_device(federation["t1"], "passing")
         assert news(federation, receiver, 420) == [
             "Ended: in dc2, plc is down",
-            "Problem: in dc1, alert-receiver-fails on s1",
+            "Problem: in dc1, alerts do not reach a receiver",
         ]
         output = s1.status().output
         assert "cannot deliver to receiver 2 (json): it responded with the status 500" in output
         assert SECRET not in output + json.dumps([body for _, body in receiver.accepted])
         receiver.statuses.clear()
-        assert news(federation, receiver, 420) == ["Ended: in dc1, alert-receiver-fails on s1"]
+        assert news(federation, receiver, 420) == ["Ended: in dc1, alerts do not reach a receiver"]
         assert not [title for title in receiver.titles(f"/{SECRET}") if "plc" in title]
         assert scraped(s1) == set()
 
@@ -175,6 +238,11 @@ def test_after_a_promotion_only_the_new_primary_alerts(federation: Federation) -
         set_device(federation["t1"], "passing")
         assert news(federation, receiver, 100) == ["Ended: in dc2, plc is down"]
         assert (receiver.count("/old"), receiver.count("/new")) == (1, 3)
+        set_device(federation["t1"], "critical")
+        federation.until(lambda: receiver.titles()[-1].startswith("Problem"), 600)
+        set_device(federation["t1"], "passing")
+        federation.promote("dc1")
+        assert news(federation, receiver, 150) == ["Ended: in dc2, plc is down"]
 
 
 @pytest.mark.nightly
@@ -194,6 +262,15 @@ def test_a_new_leader_repeats_the_open_problems_and_a_server_without_receivers_i
         assert news(federation, receiver, 100) == ["Problem: in dc1, plc is down"]
         last.run("operator raft transfer-leader")
         assert news(federation, receiver, 150) == ["Problem: in dc1, plc is down"]
+        set_device(last, "passing")
+        federation.leader("dc1").power_off()
+        assert "Ended: in dc1, plc is down" in str(
+            news(federation, receiver, 200) and receiver.accepted
+        )
+        for server in federation.servers("dc1"):
+            server.power_on()
+        federation.until(lambda: federation.has_all_voters("dc1"))
+        federation.sleep(150)
 
         leader = federation.leader("dc1")
         for server in federation.servers("dc1"):

@@ -1,4 +1,4 @@
 """Tells people about the critical findings of all sites, without Prometheus.
 
-`problems` and `decision` do no I/O, and only `transport` imports Apprise.
+`problems`, `decision` and `knowledge` do no I/O. Only `transport` imports Apprise, in a process of its own.
 """

@@ -1,24 +1,24 @@
-"""Decides which problems are open, and what a receiver has not heard yet. It has no I/O and no clock.
+"""Decides which problems are open. It has no I/O and no clock.
 
     the problem                                       becomes
     was seen for a minute in total                    open
     is not open, and was absent for a minute          forgotten
     is open, and was absent for its quiet time        ended
     is open, and is hidden by another or by silence   nothing else, since nobody saw it end
+    was announced by an earlier leader                open
 
 The quiet time is a minute. It grows fourfold, up to an hour, whenever the problem opens again within an hour
 of its end. A device that fails for two minutes in every five thus gives three messages, and then stays open.
-
-There is no queue. A receiver gets the difference between the open problems and those that it last accepted.
 """
 
 import math
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from proconsul.diagnostics.alerts.problems import ObservedProblems, ProblemKey
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.site_report import MEMBER_LIMITS
 
 HOLD_S = 60.0
 """How long a problem lasts before it opens, and the first quiet time."""
@@ -30,8 +30,9 @@ GATHER_S = 20.0
 within this time of each other share a message."""
 LOOK_GAP_S_MAX = 20.0
 """A longer pause between two looks counts only this much, since nobody has observed it."""
-SITE_PROBLEMS_MAX = 2000
-"""Limits the memory for a site that keeps inventing names. Its further problems wait for a free place."""
+SITE_PROBLEMS_MAX = sum(MEMBER_LIMITS[:3]) + MEMBER_LIMITS.down
+"""As many as one report can show. It limits the memory for a site that keeps inventing names, whose further
+problems wait until an open one ends."""
 
 type Problems = Mapping[ProblemKey, Finding]
 
@@ -39,8 +40,8 @@ type Problems = Mapping[ProblemKey, Finding]
 class Tracked(NamedTuple):
     """What is remembered of one problem. The times are seconds of observation."""
 
-    finding: Finding
-    """The latest evidence."""
+    finding: Finding | None
+    """The latest evidence. It is None for an earlier leader's problem that we have not seen."""
     is_open: bool = False
     present_s: float = 0.0
     """The time for which it was seen since it last ended."""
@@ -58,23 +59,39 @@ class Tracked(NamedTuple):
 
 
 class AlertState(NamedTuple):
-    """The problems after the look at `looked_at`. A new leader begins with none, and so repeats them."""
+    """The problems after the look at `looked_at`."""
 
     looked_at: float
     tracked: Mapping[ProblemKey, Tracked] = {}
+    eased: frozenset[ProblemKey] = frozenset()
+    """Those that the look has found as mere warnings or notes."""
 
     @property
     def open(self) -> Problems:
-        return {key: row.finding for key, row in self.tracked.items() if row.is_open}
+        """The open problems that this leader has seen for a minute. Its first looks may be outdated."""
+        rows = ((key, row) for key, row in self.tracked.items() if row.present_s >= HOLD_S)
+        return {key: row.finding for key, row in rows if row.is_open and row.finding}
+
+    def is_open(self, key: ProblemKey) -> bool:
+        return key in self.tracked and self.tracked[key].is_open
 
 
 class AlertDifference(NamedTuple):
     """The news for one receiver."""
 
     begun: Problems
-    ended: Problems
+    ended: Mapping[ProblemKey, str]
+    """The labels under which they were announced."""
     still_open: int
     """How many problems it already knows."""
+    eased: frozenset[ProblemKey] = frozenset()
+    """The ended problems whose findings last, but are no longer critical."""
+
+
+def inherit(state: AlertState, keys: Iterable[ProblemKey]) -> AlertState:
+    """Returns the state in which the problems of an earlier leader are open, until they are seen to end."""
+    opened = {key: Tracked(None, True, quiet_s=HOLD_S) for key in keys if not state.is_open(key)}
+    return state._replace(tracked={**state.tracked, **opened})
 
 
 def advance(state: AlertState, seen: ObservedProblems, now: float) -> AlertState:
@@ -88,19 +105,27 @@ def advance(state: AlertState, seen: ObservedProblems, now: float) -> AlertState
             tracked[key] = row._replace(absent_s=0.0)
         elif later := _absent(row, elapsed_s):
             tracked[key] = later
-    counts = Counter(key.site for key in tracked)
-    for key, finding in seen.problems.items():
-        if key not in tracked and counts[key.site] < SITE_PROBLEMS_MAX:
+    new = {key: Tracked(row) for key, row in seen.problems.items() if key not in tracked}
+    tracked = _within_limit(tracked, new)
+    return AlertState(now, tracked | _changes(tracked), seen.eased)
+
+
+def _within_limit(
+    tracked: Mapping[ProblemKey, Tracked], new: Mapping[ProblemKey, Tracked]
+) -> dict[ProblemKey, Tracked]:
+    """Adds the new problems. A site at its limit first forgets those that have gone."""
+    wanted = Counter(key.site for key in (*tracked, *new))
+    kept = {
+        key: row
+        for key, row in tracked.items()
+        if row.is_open or not row.absent_s or wanted[key.site] <= SITE_PROBLEMS_MAX
+    }
+    counts = Counter(key.site for key in kept)
+    for key, row in new.items():
+        if counts[key.site] < SITE_PROBLEMS_MAX:
             counts[key.site] += 1
-            tracked[key] = Tracked(finding)
-    return AlertState(now, tracked | _changes(tracked))
-
-
-def difference(open_now: Problems, delivered: Problems) -> AlertDifference | None:
-    """Returns what to send to a receiver that last accepted `delivered`, or None if it is up to date."""
-    begun = {key: row for key, row in open_now.items() if key not in delivered}
-    ended = {key: row for key, row in delivered.items() if key not in open_now}
-    return AlertDifference(begun, ended, len(open_now) - len(begun)) if begun or ended else None
+            kept[key] = row
+    return kept
 
 
 def _present(row: Tracked, finding: Finding, elapsed_s: float) -> Tracked:

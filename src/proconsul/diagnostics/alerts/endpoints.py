@@ -1,13 +1,17 @@
-"""The routine and the endpoint of alerts. Their code and Apprise are loaded only if there are receivers."""
+"""The routine and the endpoints of alerts. Their code is loaded only if there are receivers."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 
+from proconsul.diagnostics.alerts.ledger import LedgerCopy, holders_of
+from proconsul.diagnostics.sites.parts import SiteParts
+from proconsul.domain.diagnosis.alert_ledger import AlertLedger
 from proconsul.domain.diagnosis.alert_test import AlertTestReport, AlertTestRequest, ReceiverResult
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import load
-from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 lazy from proconsul.diagnostics.alerts.notifier import Notifier, try_receivers
 lazy from proconsul.diagnostics.alerts.problems import Sites
@@ -17,8 +21,10 @@ SETTINGS_S = 5.0
 _NOTIFIER = "proconsul.diagnostics.alerts.notifier"
 
 
-def alerts(context: ServerContext, look: Callable[[], Awaitable[Sites]]) -> Subsystem:
+def alerts(parts: SiteParts, look: Callable[[], Awaitable[Sites]]) -> Subsystem:
     """`look` follows all sites, and returns their present findings."""
+    context = parts.context
+    ledger = LedgerCopy(context.config.state_dir, partial(holders_of, parts))
     running: list[Notifier] = []
 
     async def notify() -> None:
@@ -26,7 +32,7 @@ def alerts(context: ServerContext, look: Callable[[], Awaitable[Sites]]) -> Subs
             while not context.config.alerts.is_enabled:  # noqa: ASYNC110 - a reload has no signal
                 await asyncio.sleep(SETTINGS_S)
             await load(_NOTIFIER)
-            running.append(notifier := Notifier(context, look))
+            running.append(notifier := Notifier(context, look, ledger))
             try:
                 await notifier.run()
             finally:
@@ -43,8 +49,17 @@ def alerts(context: ServerContext, look: Callable[[], Awaitable[Sites]]) -> Subs
             identity.datacenter, identity.node_name, identity.primary_datacenter, results
         )
 
+    async def merge(theirs: AlertLedger, _call: Call) -> AlertLedger:
+        """The ledger names services and people, so the caller has to prove that it is a server."""
+        if context.config.acl.enabled and not context.config.verifies_calling_servers:
+            raise PermissionDeniedError("its servers do not set verify_server_hostname")
+        return await ledger.merge(theirs)
+
     return Subsystem(
-        [Endpoint(methods.FEDERATION_TEST_ALERTS, Cost.EVERYBODY, test)],
+        [
+            Endpoint(methods.FEDERATION_TEST_ALERTS, Cost.EVERYBODY, test),
+            Endpoint(methods.STATUS_ALERTS, Cost.ROWS, merge, needs_token=False),
+        ],
         primary_routines={"alerts": notify},
         findings=lambda: [finding for notifier in running for finding in notifier.findings()],
     )

@@ -9,3 +9,7 @@ class DeliveryError(ProconsulError):
 
 class InvalidReceiverError(DeliveryError):
     """The URL of a receiver can never work."""
+
+
+class UnconfirmedError(DeliveryError):
+    """The receiver may have got the message, but has not said so."""

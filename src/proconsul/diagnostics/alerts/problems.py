@@ -4,14 +4,15 @@ A problem is a root cause that is critical, or the outage of a device. Its key s
 a dead shop is one problem, although its cause changes from a timeout to `site-silent`.
 """
 
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from copy import replace
 from typing import NamedTuple
 
 from proconsul.domain.diagnosis.causes import health, services
 from proconsul.domain.diagnosis.findings import FaultPlace, Finding, Severity, declared_in
 from proconsul.domain.diagnosis.ordering import ranked_by_site
-from proconsul.domain.diagnosis.site_report import SiteReport
+from proconsul.domain.diagnosis.site_report import ReportList, SiteReport
 from proconsul.util.gocase import go_lower
 
 type Sites = Mapping[str, tuple[Sequence[Finding], SiteReport | None]]
@@ -37,15 +38,23 @@ class ObservedProblems(NamedTuple):
 
     problems: Mapping[ProblemKey, Finding]
     lingering: frozenset[ProblemKey] = frozenset()
-    """These need no message now, but have not ended: another problem explains them, or calls fail over."""
+    """These need no message now, but have not ended: another problem explains them, or they are unknown."""
+    eased: frozenset[ProblemKey] = frozenset()
+    """These are found, but only as warnings or notes, as when calls fail over."""
     unseen: frozenset[str] = frozenset()
     """The sites whose reports are missing or incomplete, so that only their return can be observed."""
+    cut: Mapping[str, SiteReport] = {}
+    """The reports that omit critical rows."""
     is_blind: bool = False
     """True if our own site does not report, or if no other one does although some should."""
 
     def may_last(self, key: ProblemKey) -> bool:
         """Returns True if a problem that is not among `problems` cannot be said to have ended."""
-        return key in self.lingering or (bool(key.kind) and key.site in self.unseen)
+        if key in self.lingering or not key.kind:
+            return key in self.lingering
+        return key.site in self.unseen or (
+            key.site in self.cut and _may_omit(self.cut[key.site], key)
+        )
 
 
 def observe(sites: Sites, here: str) -> ObservedProblems:
@@ -53,7 +62,8 @@ def observe(sites: Sites, here: str) -> ObservedProblems:
     found = {name: _with_urgent_devices(*site) for name, site in sites.items()}
     absent = {name for name, (_, report) in sites.items() if report is None}
     problems: dict[ProblemKey, Finding] = {}
-    lingering = {ProblemKey(name) for name in absent}
+    lingering = {ProblemKey(name) for name in absent if not found[name]}
+    mild = set()
     lost = set()
     for name, rows in ranked_by_site(found).items():
         for finding, root in rows:
@@ -61,15 +71,40 @@ def observe(sites: Sites, here: str) -> ObservedProblems:
             is_critical = finding.severity is Severity.CRITICAL
             if is_critical and root is None:
                 problems.setdefault(key, finding)
-            elif is_critical or finding.cause in _OUTAGES:
+            elif finding.severity.is_fault or (root and finding.cause in _OUTAGES):
                 lingering.add(key)
+            else:
+                mild.add(key)
             if key.kind == "service":  # The death of the last device does not repair the first.
                 lingering.add(key._replace(kind="device"))
             if is_critical and name in absent:
                 lost.add(name)
-    unseen = frozenset(name for name, site in sites.items() if _is_incomplete(*site))
-    is_blind = here in absent or (bool(lost) and sites.keys() - absent == {here})
-    return ObservedProblems(problems, frozenset(lingering), unseen, is_blind)
+    return ObservedProblems(
+        problems=problems,
+        lingering=frozenset(lingering),
+        eased=frozenset(mild),
+        unseen=frozenset(name for name, site in sites.items() if _is_incomplete(*site)),
+        cut={name: report for name, (_, report) in sites.items() if report and report.omitted},
+        is_blind=here in absent or (bool(lost) and sites.keys() - absent == {here}),
+    )
+
+
+def by_turns(keys: Iterable[ProblemKey]) -> list[ProblemKey]:
+    """Returns one problem of each site before a second one, so that no site crowds out the others."""
+    counts = Counter[str]()
+    turns = {}
+    for key in sorted(keys):
+        counts[key.site] += 1
+        turns[key] = counts[key.site]
+    return sorted(turns, key=turns.__getitem__)
+
+
+def _may_omit(report: SiteReport, key: ProblemKey) -> bool:
+    """Returns True if the problem could be among the rows that the report omits."""
+    omitted = report.omitted or ()
+    if key.kind == "service":
+        return ReportList.SERVICES in omitted and not report.serves(key.name)
+    return (ReportList.DEVICES if key.kind == "device" else ReportList.FINDINGS) in omitted
 
 
 def _with_urgent_devices(findings: Sequence[Finding], report: SiteReport | None) -> list[Finding]:
@@ -98,7 +133,7 @@ def _key(site: str, finding: Finding) -> ProblemKey:
 
 
 def _is_incomplete(findings: Sequence[Finding], report: SiteReport | None) -> bool:
-    """Only a leader makes most findings. An inspection may also fail, and a long report is cut."""
+    """Only a leader makes most findings. An inspection may also fail, or leave out machines."""
     if report is None or not report.leader:
         return True
     return any(

@@ -6,13 +6,14 @@ Sites choose their names and reasons, so `inert` allows only known characters, f
 """
 
 import re
-from collections import Counter
-from collections.abc import Iterator
-from enum import StrEnum
-from typing import NamedTuple
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
 
-from proconsul.diagnostics.alerts.decision import AlertDifference, Problems
-from proconsul.diagnostics.alerts.problems import ProblemKey
+from proconsul.diagnostics.alerts.decision import AlertDifference
+from proconsul.diagnostics.alerts.headlines import headline_of
+from proconsul.diagnostics.alerts.job import AlertMessage, Tone
+from proconsul.diagnostics.alerts.problems import ProblemKey, by_turns
+from proconsul.domain.diagnosis.alert_ledger import AccessExpiry
 from proconsul.domain.diagnosis.causes import services
 from proconsul.domain.diagnosis.findings import Finding, sentence
 
@@ -20,7 +21,9 @@ BODY_CHARS_MAX = 1500
 """Discord refuses more than 2,000 characters, including the title and the last paragraphs."""
 DETAILED_MAX = 3
 """With more news than this, a message only names the problems."""
-LABEL_CHARS_MAX = 100
+EXPIRIES_MAX = 5
+"""So many fit into one message, whatever the names."""
+LABEL_CHARS_MAX = 160
 CLAUSE_CHARS_MAX = 300
 
 _UNSAFE = re.compile(
@@ -37,20 +40,6 @@ _DOT_OF_HOST = re.compile(
 )
 
 
-class Tone(StrEnum):
-    """The values are Apprise's types of notification, which choose a colour."""
-
-    FAILURE = "failure"
-    SUCCESS = "success"
-    INFO = "info"
-
-
-class AlertMessage(NamedTuple):
-    title: str
-    body: str
-    tone: Tone
-
-
 def inert(string: str) -> str:
     """Returns one line that stays text. A host is written as in reports on malware: `example[.]com`."""
     plain = _UNSAFE.sub(lambda found: _LOOKALIKES.get(found[0], "?"), string)
@@ -63,15 +52,32 @@ def trial_message(datacenter: str, node: str) -> AlertMessage:
     return AlertMessage("Test of alerts", inert(body), Tone.INFO)
 
 
+def expiry_message(expiries: Sequence[AccessExpiry]) -> AlertMessage:
+    """Returns the notice of up to `EXPIRIES_MAX` expiries."""
+    entries = [
+        f"Expires on {datetime.fromtimestamp(row.at_s, UTC):%F at %R} UTC: the"
+        f" {'SSH access' if row.is_ssh else 'token'} of {_shortened(row.person, LABEL_CHARS_MAX)}"
+        for row in expiries
+    ]
+    title = f"{len(entries)} expiries are near" if entries[1:] else entries[0]
+    advice = "To extend the access, repeat proconsul people add with -expires."
+    return AlertMessage(title, "\n\n".join((*entries, advice)), Tone.INFO)
+
+
 def message_of(news: AlertDifference) -> AlertMessage:
     """Returns one message of limited length. Paragraphs are separate, since Teams joins single lines."""
     is_detailed = len(news.begun) + len(news.ended) <= DETAILED_MAX
     entries = [
         *(
-            f"Problem: {_label(key, row)}" + (_details(row) if is_detailed else "")
-            for key, row in _by_turns(news.begun)
+            f"Problem: {_shortened(label_of(key, news.begun[key]), LABEL_CHARS_MAX)}"
+            + (_details(news.begun[key]) if is_detailed else "")
+            for key in by_turns(news.begun)
         ),
-        *(f"Ended: {_label(key, row)}" for key, row in _by_turns(news.ended)),
+        *(
+            f"Ended: {_shortened(news.ended[key], LABEL_CHARS_MAX)}"
+            + (" (it lasts, but is no longer critical)" if key in news.eased else "")
+            for key in by_turns(news.ended)
+        ),
     ]
     paragraphs = list(_fitting(entries))
     if news.still_open:
@@ -96,20 +102,19 @@ def _counted(count: int, noun: str) -> str:
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
-def _label(key: ProblemKey, finding: Finding) -> str:
-    """The site comes first, so that a long name cannot push it out."""
+def label_of(key: ProblemKey, finding: Finding) -> str:
+    """Returns a problem's name, which is not yet inert. The site comes first, so nothing pushes it out."""
     if not key.kind:
-        return _shortened(f"{key.site} does not report", LABEL_CHARS_MAX)
+        return f"{key.site} does not report"
     if finding.cause is services.MISSING:  # The site is that of the caller.
-        return _shortened(
-            f"in {key.site}, calls to {finding.service} find no instance", LABEL_CHARS_MAX
-        )
-    if key.kind == "service":
-        return _shortened(f"in {key.site}, {finding.service} is down", LABEL_CHARS_MAX)
-    if key.kind == "device":
-        return _shortened(f"in {key.site}, a device of {finding.service} fails", LABEL_CHARS_MAX)
-    place = f" of {finding.peer}" if finding.peer else finding.node and f" on {finding.node}"
-    return _shortened(f"in {key.site}, {finding.cause.code}{place}", LABEL_CHARS_MAX)
+        clause = f"calls to {finding.service} find no instance"
+    elif key.kind == "service":
+        clause = f"{finding.service} is down"
+    elif key.kind == "device":
+        clause = f"a device of {finding.service} fails"
+    else:
+        clause = headline_of(finding)
+    return f"in {key.site}, {clause}"[: LABEL_CHARS_MAX + 1]
 
 
 def _details(finding: Finding) -> str:
@@ -125,16 +130,6 @@ def _details(finding: Finding) -> str:
 def _shortened(string: str, chars_max: int) -> str:
     result = inert(string)
     return result if len(result) <= chars_max else result[: chars_max - 1] + "\u2026"
-
-
-def _by_turns(problems: Problems) -> list[tuple[ProblemKey, Finding]]:
-    """Returns one problem of each site before a second one, so that no site crowds out the others."""
-    counts = Counter[str]()
-    turns = {}
-    for key in sorted(problems):
-        counts[key.site] += 1
-        turns[key] = counts[key.site]
-    return [(key, problems[key]) for key in sorted(turns, key=turns.__getitem__)]
 
 
 def _fitting(entries: list[str]) -> Iterator[str]:

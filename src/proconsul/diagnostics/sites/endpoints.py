@@ -118,4 +118,4 @@ def site_findings(parts: SiteParts) -> list[Subsystem]:
         ],
         loops={"site-findings": follow, "finding-history": keep_history, "changes": keep_changes},
     )
-    return [findings, alerts(parts.context, look)]
+    return [findings, alerts(parts, look)]

@@ -25,6 +25,7 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.diagnosis.catalog import cause_in_site, cause_named, received_finding
 from proconsul.domain.diagnosis.causes import alerts, health, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
+from proconsul.domain.diagnosis.local_faults import FAULTS_TAG, announced_faults
 from proconsul.domain.diagnosis.site_report import (
     BRANCH_LIMITS,
     MEMBER_LIMITS,
@@ -36,11 +37,13 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.remedies import investigate
 from proconsul.federation.status.documents import disk_of
 from proconsul.federation.status.faults import clock_skew
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc import methods
 from proconsul.runtime.scope import gather_in_order, run_concurrently
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+from proconsul.util.printable import plain_name
 from proconsul.util.throttle import TokenBucket
 
 WAIT_S = 900.0
@@ -126,7 +129,8 @@ class OwnSite:
             default_allow=context.config.acl.allows_by_default,
             leader=leader.node if leader else "",
         )
-        return report.bounded(BRANCH_LIMITS if context.is_branch else MEMBER_LIMITS).indexed()
+        limits = BRANCH_LIMITS if context.is_branch else MEMBER_LIMITS
+        return report.bounded(limits, context.datacenter).indexed()
 
     def _clock_skew(self, request: SiteReportRequest, asked_at: float) -> Iterator[FindingRow]:
         """If all clocks of a site are wrong, only the comparison with its follower shows that."""
@@ -277,7 +281,10 @@ class OwnSite:
         return found
 
     async def _upkeep(self) -> list[Finding]:
-        """Returns the findings about this server's disk, certificates and snapshots. It sends nothing."""
+        """Returns the findings about this server's disk, certificates and snapshots. It sends nothing.
+
+        The leader adds the faults that the machines announce.
+        """
         context = self._context
         here = context.datacenter
         node = context.config.identity.node_name
@@ -287,6 +294,9 @@ class OwnSite:
         found += (replace(received(problem, here), node=node) for problem in problems)
         if context.is_leader:
             found += missed_snapshots(self._parts.snapshots.report())
+            for member in self._parts.network.gossip.lan.members():
+                if (tag := member.tags.get(FAULTS_TAG)) and member.status is MemberStatus.ALIVE:
+                    found += announced_faults(here, plain_name(member.name), tag)
         return found
 
     def _detours(self) -> Iterator[Finding]:

@@ -26,6 +26,7 @@ from proconsul.domain.diagnosis.causes import (
     snapshots,
     storage,
     traffic,
+    units,
 )
 from proconsul.domain.diagnosis.findings import (
     Cause,
@@ -50,6 +51,7 @@ AREAS = (
     certificates,
     snapshots,
     maintenance,
+    units,
     alerts,
     access,
     peering,

@@ -6,6 +6,7 @@ See docs/design/diagnosis.md.
 """
 
 import hashlib
+from bisect import bisect_left
 from collections.abc import Container
 from copy import replace
 from enum import StrEnum
@@ -21,6 +22,7 @@ from proconsul.domain.diagnosis.causes import (
 )
 from proconsul.domain.diagnosis.findings import FindingRow, Severity, declared_in
 from proconsul.domain.options import QueryOptions
+from proconsul.util.gocase import go_lower
 
 
 class ReportLimits(NamedTuple):
@@ -49,6 +51,16 @@ def concerned_site(named: str, sender: str, primary: str, known: Container[str])
         shop1         any site            shop1
     """
     return named if sender == primary and named in known else sender
+
+
+class ReportList(StrEnum):
+    """The lists of a report that may be cut."""
+
+    FINDINGS = "findings"
+    SERVICES = "services"
+    """`down` and `paths`."""
+    DEVICES = "devices"
+    """`weakened`."""
 
 
 class FailedPart(StrEnum):
@@ -118,31 +130,68 @@ class SiteReport(GoStruct, frozen=True):
     weakened: tuple[DownService, ...] | UnsetType = UNSET
     """The services that still work although a device of theirs fails. `instances` counts the failing ones.
     A server that leaves it out of a response is older than `BASELINE`."""
+    omitted: tuple[str, ...] | UnsetType = UNSET
+    """The `ReportList` values of the lists that have lost rows that could be critical."""
 
-    def bounded(self, limits: ReportLimits) -> SiteReport:
-        """Returns the report within the limits. If a list is cut, a finding says so."""
-        findings = self.findings
-        if (
-            len(findings) > limits.findings
+    def serves(self, name: str) -> bool:
+        """Returns True if the service with this lower-case name is known to take calls."""
+        serving = self.serving or ()
+        place = bisect_left(serving, name)
+        return serving[place : place + 1] == (name,)
+
+    def bounded(self, limits: ReportLimits, site: str) -> SiteReport:
+        """Returns the report of `site` with the most urgent rows, and a finding if a list is cut."""
+        is_cut = (
+            len(self.findings) > limits.findings
             or max(len(self.down), len(self.weakened or ())) > limits.down
             or len(self.paths) > limits.paths
-        ):
-            cut = health.UNCHECKED.found("it has more faults or calls than a report can list")
-            findings = (*findings[: limits.findings - 1], FindingRow.of(cut))
+        )
+        report = self._cut(limits, site) if is_cut else self
+        return (
+            report if len(self.serving or ()) <= limits.serving else replace(report, serving=None)
+        )
+
+    def _cut(self, limits: ReportLimits, site: str) -> SiteReport:
+        """Devices come first, and then the services that an intention or an upstream names."""
+        named = {name for path in self.paths for place, name in path.targets if place == site}
+        dead = {(site, go_lower(row.name)) for row in self.down}
+
+        def is_urgent(row: DownService) -> bool:
+            return bool(row.address) or go_lower(row.name) in named
+
+        def rank(row: FindingRow) -> int:
+            return (row.severity or Severity.NOTE).rank
+
+        down = sorted(self.down, key=lambda row: (not row.address, not is_urgent(row)))
+        paths = sorted(self.paths, key=lambda row: (row.has_fallback, dead.isdisjoint(row.targets)))
+        findings = sorted(self.findings, key=rank)
+        weakened = self.weakened or ()
+        is_lost = {
+            ReportList.FINDINGS: any(row.is_fault for row in findings[limits.findings - 1 :]),
+            ReportList.DEVICES: len(weakened) > limits.down,
+            ReportList.SERVICES: any(map(is_urgent, down[limits.down :]))
+            or not all(row.has_fallback for row in paths[limits.paths :]),
+        }
+        reason = (
+            f"the report of {site} is cut to its most urgent rows. It has {len(down)} services that are"
+            f" down, {len(weakened)} that lack a device, {len(paths)} calls without a healthy local"
+            f" instance, and {len(findings)} other findings"
+        )
+        cut = FindingRow.of(health.REPORT_CUT.found(reason, datacenter=site))
         return replace(
             self,
-            findings=findings,
-            down=self.down[: limits.down],
-            weakened=self.weakened and self.weakened[: limits.down],
-            paths=self.paths[: limits.paths],
-            serving=self.serving if len(self.serving or ()) <= limits.serving else None,
+            findings=(*findings[: limits.findings - 1], cut),
+            down=tuple(down[: limits.down]),
+            weakened=self.weakened and weakened[: limits.down],
+            paths=tuple(paths[: limits.paths]),
+            omitted=tuple(name.value for name in ReportList if is_lost[name]),
         )
 
     def indexed(self) -> SiteReport:
         """Returns the report with a digest as its index. Reasons do not count, since some contain times."""
         findings = sorted((row.cause, str(row.severity), row.node) for row in self.findings)
         others = sorted((row.datacenter, row.cause, row.node) for row in self.about_others)
-        services = self.down, self.weakened, self.paths, self.serving
+        services = self.down, self.weakened, self.paths, self.serving, self.omitted or ()
         content = ascii((findings, others, services, self.default_allow, self.leader))
         return replace(
             self, index=int.from_bytes(hashlib.sha256(content.encode()).digest()[:6]) or 1
@@ -189,7 +238,7 @@ class FindingsReport(ReportRecord, frozen=True):
         return sorted(found, key=lambda row: row.severity is not Severity.CRITICAL)
 
     def about_upkeep(self) -> list[RankedRow]:
-        """Returns the findings about disks, certificates and snapshots, the most urgent first."""
+        """Returns the findings about disks, certificates, snapshots and units, the most urgent first."""
         rows = (row for site in self.sites for row in site.findings)
         found = [row for row in rows if cause_named(row.cause).is_upkeep]
         return sorted(found, key=lambda row: row.severity is not Severity.CRITICAL)

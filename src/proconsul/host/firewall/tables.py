@@ -49,6 +49,7 @@ def install(table: FirewallTable) -> None:
     old_chain = OLD_CHAINS.get(table.name)
     with host.locked(state_directory()):
         if _is_unchanged(table):
+            _missing_note(table.name).unlink(missing_ok=True)
             return
         listing = ""
         if table.body:
@@ -57,6 +58,8 @@ def install(table: FirewallTable) -> None:
             except CommandError, OSError:
                 if old_chain:
                     old_chains.keep(old_chain)
+                if not (old_chain and old_chains.is_in_force(old_chain)):
+                    _missing_note(table.name).touch()
                 raise
         else:
             with suppress(CommandError, OSError):  # Without a working nft, there is no table.
@@ -136,6 +139,12 @@ def _load(name: str, script: str, expected: str = "") -> str:
 
 def _save(name: str, record: TableRecord) -> None:
     atomic_file.replace(state_directory() / name, msgspec.json.encode(record).decode())
+    _missing_note(name).unlink(missing_ok=True)
+
+
+def _missing_note(name: str) -> Path:
+    """It makes the agent report the missing table. After a failed `restore`, the watcher calls `install`."""
+    return state_directory().with_name(closed_upstreams.MISSING_PREFIX + name)
 
 
 def _listing(name: str) -> str:

@@ -5,16 +5,16 @@ from copy import replace
 
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import health, services
-from proconsul.domain.diagnosis.findings import Component
+from proconsul.domain.diagnosis.findings import Component, Finding
 from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.federation.remedies import look_from_here
-from proconsul.host.status.observations import MachineObservations, Unobserved
+from proconsul.host.status.observations import LocalMachine, MachineObservations, Unobserved
 from proconsul.host.status.rows import StatusRow
 from proconsul.util.gocase import go_lower
 from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.quoting import quoted_name
 
-_WITH_OWN_ROWS = Component.CERTIFICATE, Component.SNAPSHOTS
+_WITH_OWN_ROWS = Component.CERTIFICATE, Component.SNAPSHOTS, Component.MACHINE, Component.PROXY
 """`status` has other rows for these parts of its own machine."""
 
 
@@ -42,16 +42,14 @@ def down_service_rows(observed: MachineObservations) -> Iterator[StatusRow]:
 
 
 def upkeep_rows(observed: MachineObservations) -> Iterator[StatusRow]:
-    """Yields the most urgent findings about disks, certificates and snapshots that no other row has."""
+    """Yields the most urgent findings about disks, certificates, snapshots and units without another row."""
     machine = observed.machine
     if not isinstance(observed.sites, FindingsReport):
         return
     findings = [
         finding
         for finding in map(received_finding, observed.sites.about_upkeep())
-        if finding.cause.component not in _WITH_OWN_ROWS
-        or finding.datacenter != machine.datacenter
-        or finding.node not in ("", machine.node)
+        if not _has_own_row(machine, finding)
     ]
     for finding in findings[:TABULATED_MAX]:
         subject = f"Datacenter {finding.datacenter}"
@@ -60,6 +58,12 @@ def upkeep_rows(observed: MachineObservations) -> Iterator[StatusRow]:
         )
     if omitted := len(findings[TABULATED_MAX:]):
         yield StatusRow("Other servers", f"{omitted} more findings are in `federation status`")
+
+
+def _has_own_row(machine: LocalMachine, finding: Finding) -> bool:
+    is_observed = finding.cause.component in _WITH_OWN_ROWS
+    is_here = finding.datacenter == machine.datacenter and finding.node in ("", machine.node)
+    return is_observed and is_here
 
 
 def _unreported(observed: MachineObservations) -> Iterator[StatusRow]:

@@ -7,6 +7,7 @@ from proconsul.domain.acl.rules import READ, PolicyRules
 from proconsul.domain.catalog import types as c
 from proconsul.domain.diagnosis import history as fh
 from proconsul.domain.diagnosis import site_report as sr
+from proconsul.domain.diagnosis.alert_ledger import AlertLedger
 from proconsul.domain.diagnosis.alert_test import AlertTestReport, AlertTestRequest
 from proconsul.domain.diagnosis.connection_report import ConnectionQuery, ConnectionReport
 from proconsul.domain.diagnosis.connections import DeliveryRequest
@@ -75,6 +76,9 @@ ENTRANCE_RECORD = write("Entrance.Record", DeliveryRequest, bool, Routing.HERE, 
     capability=Capability.CONNECTION_RECORD, is_routine=True, is_protected=False)
 ENTRANCE_CONNECTIONS = Method("Entrance.Connections", ConnectionQuery, ConnectionReport, Routing.HERE,
     capability=Capability.CONNECTION_RECORD, is_synchronous=False)
+STATUS_ALERTS = Method("Status.Alerts", AlertLedger, AlertLedger, Routing.HERE,
+    access=Access.SERVERS, capability=Capability.ALERT_LEDGER, is_synchronous=False,
+    is_rate_limited=False, needs_state=False, request_bytes_max=LARGE_REQUEST_BYTES_MAX)
 FEDERATION_TEST_ALERTS = write("Federation.TestAlerts", AlertTestRequest, AlertTestReport,
     owner=Owner.DATACENTER, is_protected=False)
 # Not a read, because only the leader replicates. A stale response would be wrong.

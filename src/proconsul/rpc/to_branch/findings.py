@@ -14,6 +14,7 @@ from proconsul.domain.diagnosis.site_report import (
     BRANCH_LIMITS,
     CallPath,
     DownService,
+    ReportList,
     SiteReport,
 )
 from proconsul.util.printable import plain_name, plain_text
@@ -32,7 +33,7 @@ def quoted_reason(branch: str, reason: str) -> str:
 
 def checked_site_report(report: SiteReport, branch: str) -> SiteReport:
     """Returns the report within its limits, with plain names, and with findings only about the branch."""
-    report = report.bounded(BRANCH_LIMITS)
+    report = report.bounded(BRANCH_LIMITS, branch)
     return replace(
         report,
         findings=tuple(dict.fromkeys(_checked_finding(row, branch) for row in report.findings)),
@@ -40,6 +41,7 @@ def checked_site_report(report: SiteReport, branch: str) -> SiteReport:
         weakened=report.weakened and tuple(map(_checked_service, report.weakened)),
         paths=tuple(map(_checked_path, report.paths)),
         serving=report.serving and tuple(map(plain_name, report.serving)),
+        omitted=report.omitted and tuple(row.value for row in ReportList if row in report.omitted),
         about_others=(),
         default_allow=False,
         leader=plain_name(report.leader),

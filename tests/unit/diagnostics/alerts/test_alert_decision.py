@@ -3,12 +3,16 @@
 from copy import replace
 
 from proconsul.diagnostics.alerts import decision
-from proconsul.diagnostics.alerts.decision import AlertState, Problems, advance, difference
-from proconsul.diagnostics.alerts.problems import Sites, observe
-from proconsul.diagnostics.alerts.wording import message_of
+from proconsul.diagnostics.alerts.decision import AlertState, advance
+from proconsul.diagnostics.alerts.knowledge import ReceiverKnowledge
+from proconsul.diagnostics.alerts.problems import ProblemKey, Sites, observe
+from proconsul.diagnostics.alerts.wording import LABEL_CHARS_MAX, label_of, message_of
+from proconsul.diagnostics.overview.server_findings import missed_snapshots
+from proconsul.domain.diagnosis.catalog import CAUSES, cause_named
 from proconsul.domain.diagnosis.causes import health, routes, services
 from proconsul.domain.diagnosis.findings import Cause, FaultPlace, Finding
 from proconsul.domain.diagnosis.site_report import DownService, SiteReport
+from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
 
 FINE = [], SiteReport(leader="s1")
 DOWN = "Problem: in shop, plc is down"
@@ -20,16 +24,17 @@ class Chat:
 
     def __init__(self) -> None:
         self.state = AlertState(0.0)
-        self._delivered: Problems = {}
+        self._known = ReceiverKnowledge()
 
     def during(self, seconds: int, **sites: tuple[list[Finding], SiteReport | None]) -> list[str]:
         seen = observe({"hub": FINE, "shop": FINE, **sites}, "hub")
         titles = []
         for _ in range(seconds // 5):
             self.state = advance(self.state, seen, self.state.looked_at + 5)
-            if news := difference(self.state.open, self._delivered):
+            if news := self._known.news(self.state):
                 titles.append(message_of(news).title)
-                self._delivered = self.state.open
+                self._known.note_attempt(news)
+                self._known.note_acceptance(news)
         return titles
 
 
@@ -148,15 +153,60 @@ def test_a_dead_machine_is_one_problem_and_hides_those_of_its_devices() -> None:
     assert chat.during(100, shop=dead("plc")) == [DOWN]
     findings, report = dead("plc", "oven", "scale")
     findings.append(health.MACHINE_SILENT.found(datacenter="shop", node="box"))
-    assert chat.during(600, shop=(findings, report)) == ["Problem: in shop, machine-silent on box"]
+    assert chat.during(600, shop=(findings, report)) == [
+        "Problem: in shop, the machine box does not respond"
+    ]
     assert chat.during(100) == ["2 problems ended"]
 
 
 def test_the_hubs_gateway_is_one_problem_for_a_hundred_sites() -> None:
     shops = {f"shop{n}": silent(routes.GATEWAY_REFUSED, "gateway/hub") for n in range(100)}
     chat = Chat()
-    assert chat.during(600, **shops) == ["Problem: in hub, gateway-refused"]
-    assert chat.during(100, **dict.fromkeys(shops, FINE)) == ["Ended: in hub, gateway-refused"]
+    assert chat.during(600, **shops) == ["Problem: in hub, the gateway refuses connections"]
+    assert chat.during(100, **dict.fromkeys(shops, FINE)) == [
+        "Ended: in hub, the gateway refuses connections"
+    ]
+
+
+def test_a_problem_that_becomes_a_warning_ends_and_says_so() -> None:
+    chat = Chat()
+    assert chat.during(100, shop=dead("plc", cause=services.DOWN, address="")) == [DOWN]
+    assert chat.during(100, shop=dead("plc", cause=services.FAILED_OVER, address="")) == [
+        f"{UP} (it lasts, but is no longer critical)"
+    ]
+
+
+def test_a_cut_report_ends_only_the_problems_that_it_cannot_have_omitted() -> None:
+    chat = Chat()
+    findings, report = dead("plc", "oven")
+    findings.append(health.MACHINE_SILENT.found(datacenter="shop", node="till"))
+    assert chat.during(100, shop=(findings, report)) == ["3 new problems"]
+    cut = SiteReport(leader="s1", serving=("plc",), omitted=("findings", "services"))
+    assert chat.during(100, shop=([], cut)) == [UP]
+    assert chat.during(100, shop=([], replace(cut, omitted=("services",)))) == [
+        "Ended: in shop, the machine till does not respond"
+    ]
+    assert chat.during(100) == ["Ended: in shop, oven is down"]
+
+
+def test_snapshots_that_fail_or_are_overdue_are_sent() -> None:
+    for failures, title in ((1, "snapshots fail"), (0, "snapshots are overdue")):
+        report = SnapshotsReport(
+            location="/backups", interval_seconds=60, retain=1, age_seconds=999, failures=failures
+        )
+        shop = [*missed_snapshots(report)], FINE[1]
+        assert Chat().during(100, shop=shop) == [f"Problem: in shop, {title}"]
+
+
+def test_no_title_has_the_code_of_a_cause() -> None:
+    later = cause_named("of-a-later-release").found("The moon is down. Lift it.", node="box")
+    for finding in (later, *(cause.found(node="box") for cause in CAUSES)):
+        code = finding.cause.code
+        label = label_of(ProblemKey("shop", code, "box"), finding)
+        assert len(label.split()) > 3
+        assert "-" not in code or code not in label or code in finding.cause.description
+        assert len(label) <= LABEL_CHARS_MAX + 1
+    assert label_of(ProblemKey("shop", "any"), later) == "in shop, on box: the moon is down"
 
 
 def test_the_problems_of_a_removed_site_end() -> None:
@@ -174,10 +224,12 @@ def test_a_site_that_invents_names_takes_limited_memory() -> None:
     findings, report = dead(*(f"plc{n}" for n in range(30)))
     problems = observe({"hub": FINE, "shop": (findings, report)}, "hub").problems
     first = next(iter(problems))
-    many = {first._replace(name=str(n)): findings[0] for n in range(3000)}
+    many = {first._replace(name=str(n)): findings[0] for n in range(5000)}
     seen = observe({"hub": FINE, "other": silent()}, "hub")
     state = advance(AlertState(0.0), seen._replace(problems={**many, **seen.problems}), 5.0)
     assert len(state.tracked) == decision.SITE_PROBLEMS_MAX + 1
+    real = observe({"hub": FINE, "shop": dead("plc")}, "hub")
+    assert real.problems.keys() <= advance(state, real, 10.0).tracked.keys()
 
 
 def test_the_hub_is_blind_only_without_any_report_that_it_expects() -> None:

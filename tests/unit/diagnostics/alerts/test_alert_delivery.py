@@ -1,14 +1,20 @@
 """What arrives at each kind of receiver, and what a failure discloses. All receivers are on loopback."""
 
+import asyncio
 import email
 import email.policy
 import json
 import logging
 import re
+import resource
+import smtplib
 import socket
-import socketserver
+import ssl
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import chain, repeat
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -20,13 +26,21 @@ from proconsul.config.debug_config import debug_config
 from proconsul.config.load import load_config
 from proconsul.diagnostics.alerts import receivers, transport
 from proconsul.diagnostics.alerts.decision import AlertDifference
-from proconsul.diagnostics.alerts.errors import DeliveryError, InvalidReceiverError
+from proconsul.diagnostics.alerts.errors import (
+    DeliveryError,
+    InvalidReceiverError,
+    UnconfirmedError,
+)
+from proconsul.diagnostics.alerts.job import AlertMessage, DeliveryJob
 from proconsul.diagnostics.alerts.problems import ProblemKey
-from proconsul.diagnostics.alerts.wording import AlertMessage, inert, message_of
+from proconsul.diagnostics.alerts.responses import failure_of
+from proconsul.diagnostics.alerts.wording import EXPIRIES_MAX, expiry_message, inert, message_of
+from proconsul.domain.diagnosis.alert_ledger import AccessExpiry
 from proconsul.domain.diagnosis.causes import services
 from proconsul.domain.federation.remedies import investigate
 from proconsul.util.errors import ConfigError
 from tests.support.alert_receiver import AlertReceiver, alert_receiver
+from tests.support.tls_shapes import Shape, is_accepted_by, peer_context, write_files
 
 SECRET = "s3cretS3cret"
 HOSTILE = (
@@ -49,6 +63,15 @@ def hostile_message() -> AlertMessage:
     return message_of(AlertDifference(about(" ".join(HOSTILE)), {}, 0))
 
 
+def send(url: str) -> None:
+    """Delivers in this process, which is faster."""
+    transport.deliver(DeliveryJob(url, hostile_message())).raise_failure()
+
+
+def client(url: str) -> receivers.ReceiverClient:
+    return receivers.ReceiverClient("receiver", url)
+
+
 @pytest.fixture
 def receiver() -> Iterator[AlertReceiver]:
     with alert_receiver() as server:
@@ -57,7 +80,7 @@ def receiver() -> Iterator[AlertReceiver]:
 
 @pytest.mark.parametrize("name", HOSTILE)
 def test_a_hostile_name_stays_text(name: str) -> None:
-    title, body, _ = message_of(AlertDifference(about(name), about(f"x {name}"), 0))
+    title, body, _ = message_of(AlertDifference(about(name), {ProblemKey("shop"): name}, 0))
     assert name not in title + body
     assert not re.search(r"[<>@*`~|#&\\\r]|://|\w\.[a-z]|\]\(", title + body)
 
@@ -81,6 +104,13 @@ def test_a_message_says_why_and_what_to_do() -> None:
         "Still open: 2 earlier problems.",
         "For details, run: proconsul federation status shop",
     ]
+
+
+def test_a_notice_names_each_person_whose_access_ends() -> None:
+    carl = AccessExpiry(1_800_000_000, "carl@example.com", is_ssh=True)
+    title = "Expires on 2027-01-15 at 08:00 UTC: the SSH access of carl(at)example[.]com"
+    assert expiry_message([carl]).title == title
+    assert len(expiry_message([AccessExpiry(0, "@" * 128)] * EXPIRIES_MAX).body) < 1500
 
 
 def test_a_command_is_never_shown_changed() -> None:
@@ -118,42 +148,80 @@ def test_no_mention_link_or_markup_arrives(
         return request(session, method, f"http://{receiver.address}{urlsplit(url).path}", **options)
 
     monkeypatch.setattr(requests.Session, "request", to_loopback)
-    transport.send(url, hostile_message())
+    send(url)
     ((_, payload),) = receiver.accepted
     sent = json.dumps(payload, ensure_ascii=False).replace("http://adaptivecards.io", "")
     assert "everyone" in sent
     assert not [name for name in (*HOSTILE, "http:", "https:", "mention") if name in sent]
 
 
-class _Smtp(socketserver.StreamRequestHandler):
-    mails: list[bytes]
+@contextmanager
+def mail_server(
+    mails: list[bytes], refused: bytes = b"none", tls: ssl.SSLContext | None = None
+) -> Iterator[str]:
+    """Yields the URL of a server that refuses one command with 550. With `tls`, it offers STARTTLS."""
 
-    def handle(self) -> None:
-        self.wfile.write(b"220 test\r\n")
-        for line in self.rfile:
-            if line.upper().startswith(b"DATA"):
-                self.wfile.write(b"354 go on\r\n")
-                self.mails.append(b"".join(iter(self.rfile.readline, b".\r\n")))
-            self.wfile.write(b"221 bye\r\n" if line.upper().startswith(b"QUIT") else b"250 ok\r\n")
+    def serve(connection: socket.socket) -> None:
+        lines = connection.makefile("rb", 0)
+        while command := lines.readline()[:4].upper():
+            if command == b"DATA":
+                connection.sendall(b"354 go on\r\n")
+                mails.append(b"".join(iter(lines.readline, b".\r\n")))
+            if command == refused:
+                connection.sendall(b"550 5.7.1 <b@hub.test> Relaying denied\r\n")
+            elif command == b"STAR" and tls:
+                connection.sendall(b"220 go on\r\n")
+                lines.close()
+                with tls.wrap_socket(connection, server_side=True) as secure:
+                    return serve(secure)
+            else:
+                connection.sendall(b"250-ok\r\n250 STARTTLS\r\n")
+        return lines.close()
+
+    def accept() -> None:
+        with suppress(OSError), listener.accept()[0] as connection:
+            connection.sendall(b"220 test\r\n")
+            serve(connection)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(60)
+        (thread := threading.Thread(target=accept)).start()
+        port = listener.getsockname()[1]
+        yield f"mailto{'s' if tls else ''}://127.0.0.1:{port}?from=a@hub.test&to=b@hub.test"
+        thread.join()
 
 
 @pytest.mark.ci
-def test_a_mail_is_plain_text_without_added_headers(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("command", "subject"), [(b"MAIL", "sender"), (b"RCPT", "recipient"), (b"DATA", "message")]
+)
+def test_a_refused_mail_has_the_reason_of_the_server(command: bytes, subject: str) -> None:
+    with mail_server([], command) as url, pytest.raises(DeliveryError) as raised:
+        send(url)
+    assert str(raised.value) == f"it refused the {subject}: 550 5.7.1 Relaying denied"
+
+
+@pytest.mark.parametrize("password", [SECRET, "two%20words"])
+def test_a_mail_server_cannot_make_us_repeat_the_password(password: str) -> None:
+    reply = f"bad <{password.replace('%20', ' ').upper()}>"
+    for error in (smtplib.SMTPDataError(554, reply), smtplib.SMTPAuthenticationError(535, reply)):
+        phrase = str(failure_of(error, f"mailtos://me:{password}@hub.test"))
+        assert phrase.startswith("it refused the ")
+        assert not re.search(f"{SECRET}|two|words", phrase, re.IGNORECASE)
+
+
+@pytest.mark.ci
+def test_a_mail_is_plain_text_without_added_headers() -> None:
     mails: list[bytes] = []
-    monkeypatch.setattr(_Smtp, "mails", mails, raising=False)
-    monkeypatch.setattr(socket, "getfqdn", lambda: "hub.test")
-    with socketserver.TCPServer(("127.0.0.1", 0), _Smtp) as server:
-        (thread := threading.Thread(target=server.handle_request, daemon=True)).start()
-        url = f"mailto://127.0.0.1:{server.server_address[1]}?from=a@hub.test&to=b@hub.test"
-        transport.send(url, hostile_message())
-        thread.join()
+    with mail_server(mails) as url:
+        send(url)
     mail = email.message_from_bytes(mails[0], policy=email.policy.default)
     assert (mail.get_content_type(), mail["Bcc"]) == ("text/plain", None)
     assert mail["Subject"] == hostile_message().title
 
 
 @pytest.mark.ci
-def test_a_failure_names_its_cause_and_no_part_of_the_url(
+async def test_a_failure_names_its_cause_and_no_part_of_the_url(
     receiver: AlertReceiver, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     # A warning that gets to the root logger reaches standard error, as it does in an agent.
@@ -172,31 +240,131 @@ def test_a_failure_names_its_cause_and_no_part_of_the_url(
         }
         for url, reason in cases.items():
             with pytest.raises(DeliveryError, match=f"^{reason}$"):
-                transport.send(url, hostile_message())
+                send(url)
         for host, reason in ((closed, "refused the connection"), (receiver.address, "status 404")):
             with pytest.raises(DeliveryError, match=f"{reason}$"):
-                transport.beat(f"http://{host}/{SECRET}")
+                await client(f"http://{host}/{SECRET}").beat()
     assert SECRET not in str(capfd.readouterr())
 
 
-async def test_a_receiver_that_hangs_fails_without_piling_up_threads(
-    monkeypatch: pytest.MonkeyPatch,
+OK = b"HTTP/1.0 200 OK\r\n\r\n"
+SIGN_IN = b"HTTP/1.0 %d Moved\r\nLocation: /sign-in\r\n\r\n"
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("response", "reason"),
+    [
+        (OK + b"OK (not found)", "does not know this URL"),
+        (OK + b"OK (rate limited)", "gets too many"),
+        (OK + b'{"ok":false,"msg":"Monitor not found or not active."}', "says that it has failed"),
+        (OK + b'<form><input name="p" type="password"></form>', "responded with a sign-in page"),
+        (SIGN_IN % 302, "redirects with the status 302"),
+        (SIGN_IN % 307, "redirects with the status 307"),
+    ],
+)
+async def test_a_response_that_only_looks_like_a_success_is_a_failure(
+    receiver: AlertReceiver, response: bytes, reason: str
 ) -> None:
-    release = threading.Event()
-    calls: list[str] = []
+    receiver.responses["/chat"] = lambda: [response]
+    with pytest.raises(DeliveryError, match=reason):
+        send(f"json://{receiver.address}/chat")
+    with pytest.raises(DeliveryError, match=reason):
+        await client(f"http://{receiver.address}/chat").beat()
+    assert (receiver.count("/chat"), receiver.count("/sign-in")) == (2, 0)
 
-    def hang(url: str) -> None:
-        calls.append(url)
-        release.wait()
 
-    monkeypatch.setattr(transport, "beat", hang)
-    monkeypatch.setattr(receivers, "ATTEMPT_S", 0.02)
-    stuck = receivers.ReceiverClient("stuck", "url")
-    for _ in range(4):
-        with pytest.raises(DeliveryError, match="in time"):
-            await stuck.beat()
-    assert len(calls) <= 1
-    release.set()
+def slowly(parts: Iterator[bytes], pause_s: float) -> Iterator[bytes]:
+    for part in parts:
+        time.sleep(pause_s)
+        yield part
+
+
+@pytest.mark.ci
+async def test_a_slow_an_endless_and_a_dripping_response_each_count_once(
+    receiver: AlertReceiver,
+) -> None:
+    receiver.responses = {
+        "/slow": lambda: slowly(iter([OK]), 5),
+        "/endless": lambda: chain([OK], repeat(bytes(1 << 20))),
+        "/dripping": lambda: chain([OK], slowly(repeat(b"."), 0.1)),
+    }
+    before_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    await asyncio.gather(
+        *(
+            client(f"json://{receiver.address}{path}").send(hostile_message())
+            for path in receiver.responses
+        ),
+        client(f"http://{receiver.address}/endless").beat(),
+    )
+    assert [receiver.count(path) for path in receiver.responses] == [1, 2, 1]
+    assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before_kib < 50 << 10
+
+
+@pytest.mark.ci
+async def test_an_attempt_ends_with_its_connection_at_the_deadline(
+    receiver: AlertReceiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The deadline is moved once the request has arrived, however long the process takes to start."""
+    loop = asyncio.get_running_loop()
+    closed = asyncio.Event()
+    deadlines: list[asyncio.Timeout] = []
+
+    def timeout(seconds: float) -> asyncio.Timeout:
+        deadlines.append(asyncio.timeouts.timeout(seconds))
+        return deadlines[-1]
+
+    def drip_headers() -> Iterator[bytes]:
+        loop.call_soon_threadsafe(deadlines[0].reschedule, 0)
+        try:
+            yield from chain([b"HTTP/1.0 200 OK\r\nX: "], slowly(repeat(b"."), 0.02))
+        finally:
+            loop.call_soon_threadsafe(closed.set)
+
+    monkeypatch.setattr(asyncio, "timeout", timeout)
+    receiver.responses["/"] = drip_headers
+    for attempt in (
+        client(f"json://{receiver.address}").send(hostile_message()),
+        client(f"http://{receiver.address}").beat(),
+    ):
+        with pytest.raises(UnconfirmedError, match="did not respond in time"):
+            await attempt
+        await closed.wait()
+        closed.clear()
+        deadlines.clear()
+
+
+def _over_tls(attempt: Callable[[int], Any]) -> Callable[[int], None]:
+    async def run(port: int) -> None:
+        with suppress(DeliveryError):
+            await attempt(port)
+
+    return lambda port: asyncio.run(run(port))
+
+
+@pytest.mark.parametrize(
+    ("variable", "shape", "is_trusted"),
+    [
+        pytest.param("REQUESTS_CA_BUNDLE", Shape(issuer="bare"), True, marks=pytest.mark.ci),
+        pytest.param("SSL_CERT_FILE", Shape(trusted="stranger"), False, marks=pytest.mark.ci),
+        pytest.param("SSL_CERT_FILE", Shape(1, "issuer"), True, marks=pytest.mark.nightly),
+        pytest.param("SSL_CERT_FILE", Shape(names="other"), False, marks=pytest.mark.nightly),
+    ],
+    ids=["a root without keyUsage", "another CA", "an issuing CA", "another name"],
+)
+def test_webhooks_mail_and_the_heartbeat_trust_the_same_authorities(
+    variable: str, shape: Shape, is_trusted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = write_files(shape, tmp_path)
+    monkeypatch.setenv(variable, files.ca_file)
+    message = hostile_message()
+    webhook = _over_tls(lambda port: client(f"jsons://127.0.0.1:{port}").send(message))
+    heartbeat = _over_tls(lambda port: client(f"https://127.0.0.1:{port}").beat())
+    assert [is_accepted_by(shape, files, row) for row in (webhook, heartbeat)] == [is_trusted] * 2
+    mails: list[bytes] = []
+    with mail_server(mails, tls=peer_context(shape, files, ssl.PROTOCOL_TLS_SERVER)) as url:
+        _over_tls(lambda _: client(url).send(message))(0)
+    assert len(mails) == is_trusted
 
 
 @pytest.mark.ci

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proconsul.diagnostics.alerts.decision import difference
+from proconsul.diagnostics.alerts.decision import AlertDifference
 from proconsul.diagnostics.alerts.problems import observe
 from proconsul.diagnostics.alerts.wording import message_of
 from proconsul.diagnostics.calls.routes import Routes
@@ -17,7 +17,8 @@ from proconsul.diagnostics.sites.services import SummaryBuilder
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis import site_report as sr
-from proconsul.domain.diagnosis.catalog import CAUSES
+from proconsul.domain.diagnosis.catalog import CAUSES, received_finding
+from proconsul.domain.diagnosis.causes import health
 from proconsul.domain.diagnosis.findings import FindingRow, Severity
 from proconsul.domain.federation.remedies import Action, run
 from proconsul.domain.mesh.local_listeners import OUTBOUND_ONLY
@@ -67,7 +68,7 @@ def test_an_upstream_that_names_a_removed_site_does_not_blame_the_instances_of_o
     )
     assert "remove the upstream" in finding.advice
     problems = observe({"dc1": ([finding], reports["dc1"])}, "dc1").problems
-    title = message_of(difference(problems, {})).title
+    title = message_of(AlertDifference(problems, {}, 0)).title
     assert title == "Problem: in dc1, calls to camera find no instance"
 
 
@@ -239,7 +240,7 @@ def test_a_branch_blames_only_itself_and_supplies_no_command(
     report = decode(body, sr.SiteReport)
     assert not report.default_allow
     assert not report.about_others
-    assert report == report.bounded(sr.BRANCH_LIMITS)
+    assert report == report.bounded(sr.BRANCH_LIMITS, "shop")
     hub = sr.SiteReport(serving=("api",))
     found = find_outages({"dc1": hub, "shop": report}, lambda _: True, ())
     rows = [*report.findings, *(FindingRow.of(row.finding(lambda *_: True)) for row in found)]
@@ -249,6 +250,35 @@ def test_a_branch_blames_only_itself_and_supplies_no_command(
         assert not re.search(
             r"`curl|\n|x{500}|proconsul evil", f"{row.reason} {row.remedy} {row.node}"
         )
+
+
+@pytest.mark.parametrize("limits", [sr.MEMBER_LIMITS, sr.BRANCH_LIMITS])
+def test_a_cut_report_keeps_devices_and_called_services_and_is_an_alert(
+    limits: sr.ReportLimits,
+) -> None:
+    idle = [sr.DownService(f"a{n}", "n1", "application") for n in range(limits.down)]
+    payments = sr.DownService("Payments", "n1", "application")
+    device = sr.DownService("zoo", "n1", "application", 1, "10.0.0.5:502")
+    spare = [sr.CallPath(f"a{n}", "web", (("dc2", "a"),), True) for n in range(limits.paths)]
+    call = sr.CallPath("payments", "", (("dc1", "payments"),))
+    left = [FindingRow.of(health.MACHINE_LEFT.found(node=f"n{n}")) for n in range(limits.findings)]
+    silent = FindingRow.of(health.MACHINE_SILENT.found(node="box"))
+    whole = sr.SiteReport(
+        0, (*left, silent), (*idle, payments, device), (*spare, call), leader="s1"
+    )
+    report = whole.bounded(limits, "dc1")
+    assert (len(report.down), len(report.paths), report.omitted) == (limits.down, limits.paths, ())
+    found = [received_finding(row, "dc1") for row in report.findings]
+    outages = find_outages({"dc1": report}, lambda _: True, ())
+    found += (row.finding(lambda *_: True) for row in outages)
+    problems = observe({"dc1": (found, report)}, "dc1").problems
+    assert sorted(key.name or key.kind for key in problems) == [
+        "box",
+        "payments",
+        "report-cut",
+        "zoo",
+    ]
+    assert whole.bounded(sr.ReportLimits(1, 1, 1, 1), "dc1").omitted == ("findings", "services")
 
 
 def test_the_remedies_that_a_branch_can_select_concern_only_itself() -> None:

@@ -85,6 +85,22 @@ def test_an_outdated_copy_that_is_loaded_during_a_repair_is_not_taken_for_our_ta
     assert firewall.tables == installed
 
 
+def test_the_agent_is_told_of_a_table_while_it_cannot_be_installed(
+    tmp_path: Path, firewall: FakeFirewall
+) -> None:
+    def missing() -> list[str]:
+        notes = closed_upstreams.FILE.parent.glob(f"{closed_upstreams.MISSING_PREFIX}*")
+        return [path.name for path in notes]
+
+    add(tmp_path, WEB)
+    firewall.has_nft = False
+    fail_to_enforce(tmp_path)
+    assert missing() == ["missing-proconsul_services"]
+    firewall.has_nft = True
+    enforcement.enforce(tmp_path)
+    assert missing() == []
+
+
 def test_only_guarded_upstreams_stay_closed_while_there_is_no_firewall(
     tmp_path: Path, firewall: FakeFirewall
 ) -> None:

@@ -223,6 +223,18 @@ UNCHECKED = PlainCause(
     follows_from=(*routes.CUTS, routes.SERVER_UNREACHABLE, routes.SERVER_DOWN),
     branch_may_report=True,
 )
+REPORT_CUT = PlainCause(
+    "report-cut",
+    Component.DATACENTER,
+    Severity.CRITICAL,
+    "A site has more faults or calls than its report can list, so some are not shown and send no alert.",
+    investigate(
+        "repair or deregister what is down in {datacenter}. Its console and `proconsul catalog services`"
+        " know all of its services"
+    ),
+    is_upkeep=True,
+    branch_may_report=True,
+)
 SITE_UNREPORTED = PlainCause(
     "site-unreported",
     Component.DATACENTER,

@@ -17,7 +17,7 @@ from proconsul.domain.federation.remedies import (
 FAIL = PlainCause(
     "snapshots-fail",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The leader could not take the last snapshot.",
     investigate(
         "check the quorum, and that `data_dir` and"
@@ -30,7 +30,7 @@ FAIL = PlainCause(
 OVERDUE = PlainCause(
     "snapshots-overdue",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The last good snapshot is older than two intervals.",
     investigate("check that a server with `snapshot_agent` leads, and that the storage responds"),
     follows_from=(routes.NO_LEADER,),
@@ -68,7 +68,7 @@ VERSIONED = Cause(
 ARCHIVE_SLOW = Cause(
     "snapshot-archive-slow",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "Creating the archive took too long.",
     investigate("check the server's load and disk, or raise `snapshot_agent.snapshot.timeout`"),
     reported_as="snapshots-fail",
@@ -76,7 +76,7 @@ ARCHIVE_SLOW = Cause(
 SCRATCH_FAILS = Cause(
     "snapshot-scratch-fails",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The temporary archive cannot be read.",
     investigate("check the disk of temporary files"),
     reported_as="snapshots-fail",
@@ -84,7 +84,7 @@ SCRATCH_FAILS = Cause(
 WORKER_DIED = Cause(
     "snapshot-worker-died",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The worker process has exited without a result.",
     investigate("check the machine's memory. After an upgrade, restart the agent"),
     reported_as="snapshots-fail",
@@ -92,7 +92,7 @@ WORKER_DIED = Cause(
 STORE_SLOW = Cause(
     "snapshot-store-slow",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The storage did not finish in time.",
     investigate("check the storage. If it is only slow, raise `snapshot_agent.snapshot.timeout`"),
     reported_as="snapshots-fail",
@@ -100,7 +100,7 @@ STORE_SLOW = Cause(
 STORE_CORRUPTS = Cause(
     "snapshot-store-corrupts",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The storage has returned other bytes than were written.",
     investigate("the storage damages data: repair it, or choose another one"),
     reported_as="snapshots-fail",
@@ -108,7 +108,7 @@ STORE_CORRUPTS = Cause(
 DIRECTORY_FULL = Cause(
     "snapshot-directory-full",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The directory has no free space.",
     investigate(
         "enlarge the disk, or delete old snapshots and lower `snapshot_agent.snapshot.retain`"
@@ -118,7 +118,7 @@ DIRECTORY_FULL = Cause(
 DIRECTORY_DENIED = Cause(
     "snapshot-directory-denied",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The agent may not write to the directory.",
     investigate(
         "create the directory, with the agent's user as its owner. Under systemd, it must"
@@ -130,7 +130,7 @@ DIRECTORY_DENIED = Cause(
 DIRECTORY_FAILS = Cause(
     "snapshot-directory-fails",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The directory fails for another reason.",
     investigate("check the disk, and `snapshot_agent.local_storage.path`"),
     reported_as="snapshots-fail",
@@ -138,7 +138,7 @@ DIRECTORY_FAILS = Cause(
 S3_CREDENTIALS = Cause(
     "s3-credentials",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The credentials for S3 are missing or invalid.",
     investigate(
         "set valid keys in `snapshot_agent.aws_storage` or in AWS_ACCESS_KEY_ID and"
@@ -149,7 +149,7 @@ S3_CREDENTIALS = Cause(
 S3_DENIED = Cause(
     "s3-denied",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The credentials for S3 lack a permission.",
     investigate(
         "allow s3:PutObject, s3:GetObject, s3:DeleteObject and s3:ListBucket for these credentials."
@@ -160,7 +160,7 @@ S3_DENIED = Cause(
 S3_NO_BUCKET = Cause(
     "s3-no-bucket",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The bucket does not exist.",
     investigate("create the bucket, or correct its name"),
     reported_as="snapshots-fail",
@@ -168,7 +168,7 @@ S3_NO_BUCKET = Cause(
 S3_NO_OBJECT = Cause(
     "s3-no-object",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The bucket does not have the snapshot.",
     investigate("`proconsul snapshot list` shows the snapshots that exist"),
     reported_as="snapshots-fail",
@@ -176,7 +176,7 @@ S3_NO_OBJECT = Cause(
 S3_CLOCK = Cause(
     "s3-clock",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "S3 refuses the time of the request.",
     investigate("correct the clock of this machine"),
     reported_as="snapshots-fail",
@@ -184,7 +184,7 @@ S3_CLOCK = Cause(
 S3_UNTRUSTED = Cause(
     "s3-untrusted",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The certificate of the S3 endpoint does not verify.",
     investigate("check the endpoint, and name the store's CA in `s3_ca_file` or AWS_CA_BUNDLE"),
     reported_as="snapshots-fail",
@@ -192,7 +192,7 @@ S3_UNTRUSTED = Cause(
 S3_UNREACHABLE = Cause(
     "s3-unreachable",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "The S3 endpoint does not respond.",
     investigate("check the endpoint and the region, and that this machine can reach the store"),
     reported_as="snapshots-fail",
@@ -200,7 +200,7 @@ S3_UNREACHABLE = Cause(
 S3_FAILS = Cause(
     "s3-fails",
     Component.SNAPSHOTS,
-    Severity.WARNING,
+    Severity.CRITICAL,
     "S3 responds with another error.",
     investigate("check the store's log and free space, and `snapshot_agent.aws_storage`"),
     reported_as="snapshots-fail",

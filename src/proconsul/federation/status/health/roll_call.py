@@ -86,14 +86,18 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
             found.append(_unlisted(context.datacenter, node))
     if (more := len(found) - FINDINGS_MAX) > 0:
         remedy = remedies.investigate("repair the others first")
-        found.sort(key=lambda row: not row.severity.is_fault)
+        found.sort(key=lambda row: row.severity.rank)
+        omitted = found[FINDINGS_MAX].severity
         found[FINDINGS_MAX:] = [
             health.UNCHECKED.found(
                 f"{more} more machines have faults",
                 remedy=remedy,
-                severity=None if found[FINDINGS_MAX].severity.is_fault else Severity.WARNING,
+                severity=None if omitted.is_fault else Severity.WARNING,
             )
         ]
+        if omitted is Severity.CRITICAL:
+            reason = f"the report lists only {FINDINGS_MAX} faults of machines"
+            found.append(health.REPORT_CUT.found(reason, remedy=remedy))
     return found
 
 
