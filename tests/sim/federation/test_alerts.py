@@ -1,6 +1,7 @@
 """Alerts from the primary's leader, by the real Apprise, to a receiver on loopback."""
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -19,6 +20,7 @@ from proconsul.util.gourl import Url
 from tests.sim.federation.layouts import only_primary, starts_from
 from tests.sim.federation.test_site_findings import scraped, token_with
 from tests.support.alert_receiver import AlertReceiver, alert_receiver
+from tests.support.simulation.entrances import add_with_key
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.many_sites import add_hub, add_sites
@@ -142,18 +144,20 @@ def test_a_device_a_shop_and_the_hubs_gateway_each_give_one_message_and_one_reco
 def test_a_restore_loses_no_recovery_and_repeats_no_notice(federation: Federation) -> None:
     s1 = federation["s1"]
     with receiving() as receiver:
-        configure(s1, receiver)
         s1.run("people add -expires 3d ada")
+        add_with_key(s1, "-expires 5d carl")
         s1.run("people add -expires 30d grace")
         s1.run("people add -expires 3d gone")
         s1.run("people remove gone")
+        configure(s1, receiver)
         snapshot = federation.snapshot("dc1")
         set_device(s1, "critical")
-        notice, problem = news(federation, receiver, 110)
-        assert (notice.endswith("the token of ada"), problem) == (
-            True,
+        assert news(federation, receiver, 110) == [
+            "2 expiries are near",
             "Problem: in dc1, plc is down",
-        )
+        ]
+        notice = next(body["message"] for at, body in receiver.accepted if at == "/chat")
+        assert re.findall("UTC: (.*)", notice) == ["the token of ada", "the SSH access of carl"]
         s1.run(f"snapshot restore {snapshot}")
         assert news(federation, receiver, 110) == ["Ended: in dc1, plc is down"]
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
-lazy import requests.certs
+lazy import requests.utils
 
 from proconsul.diagnostics.alerts.errors import (
     DeliveryError,
@@ -97,7 +97,9 @@ def _outcome_in(output: bytes) -> DeliveryOutcome:
 
 def trusted_authorities() -> list[str]:
     """Returns the system's CAs, or else Mozilla's, and those that `REQUESTS_CA_BUNDLE` names. It blocks."""
-    bundles = trust.system_authorities() or trust.read_authorities(requests.certs.where())
+    bundles = trust.system_authorities() or trust.read_authorities(
+        requests.utils.DEFAULT_CA_BUNDLE_PATH
+    )
     if path := os.environ.get("REQUESTS_CA_BUNDLE"):
         with suppress(ConfigError):  # The receiver's certificate is then reported as not trusted.
             bundles += trust.read_authorities("" if Path(path).is_dir() else path, path)

@@ -81,6 +81,8 @@ def _mail_refusals(chain: list[BaseException]) -> Iterator[tuple[str, int, bytes
                 yield "the sender", error.smtp_code, error.smtp_error
             case smtplib.SMTPResponseException():
                 yield "the message", error.smtp_code, error.smtp_error
+            case _:
+                pass
 
 
 def _without_url(reply: bytes | str, url: str) -> str:

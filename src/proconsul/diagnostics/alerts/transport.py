@@ -18,7 +18,7 @@ from typing import Any, override
 import apprise
 import msgspec
 import requests
-import urllib3
+import urllib3  # deptry: ignore[DEP003]
 from requests.adapters import HTTPAdapter
 
 from proconsul.diagnostics.alerts.errors import DeliveryError, InvalidReceiverError

@@ -9,10 +9,11 @@ from proconsul.app import local_faults
 from proconsul.app.local_faults import LocalFaults, is_system_agent
 from proconsul.diagnostics.alerts.problems import observe
 from proconsul.diagnostics.alerts.wording import label_of
-from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.causes import health, routes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.local_faults import announced_faults
 from proconsul.domain.diagnosis.site_report import SiteReport
+from proconsul.federation.status.health.roll_call import FINDINGS_MAX, most_urgent
 from proconsul.host import texts
 from proconsul.util import closed_upstreams
 
@@ -90,6 +91,17 @@ def test_a_stopped_gateway_is_one_problem_and_hides_no_other_unit() -> None:
     assert alerts_for("dns,gateway,of-a-later-release", refused) == [
         "in shop, the gateway on box refuses connections",
         "in shop, a systemd unit on box is stopped",
+    ]
+
+
+def test_a_long_roll_call_keeps_the_critical_faults_and_is_an_alert_if_it_cannot() -> None:
+    late = [health.UNCHECKED.found(node=f"n{n}") for n in range(FINDINGS_MAX)]
+    dead = [health.MACHINE_SILENT.found(node=f"m{n}") for n in range(FINDINGS_MAX + 1)]
+    assert alerts_for("", *most_urgent([*late, dead[0]])) == [
+        "in shop, the machine m0 does not respond"
+    ]
+    assert alerts_for("", *most_urgent(dead))[FINDINGS_MAX:] == [
+        "in shop, there are more faults or calls than a report can list"
     ]
 
 

@@ -84,21 +84,23 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
     for node in sorted((checks.keys() & alive.keys()) - known) if record.machines else ():
         if checks[node].rpc_error and node.isprintable():
             found.append(_unlisted(context.datacenter, node))
-    if (more := len(found) - FINDINGS_MAX) > 0:
-        remedy = remedies.investigate("repair the others first")
-        found.sort(key=lambda row: row.severity.rank)
-        omitted = found[FINDINGS_MAX].severity
-        found[FINDINGS_MAX:] = [
-            health.UNCHECKED.found(
-                f"{more} more machines have faults",
-                remedy=remedy,
-                severity=None if omitted.is_fault else Severity.WARNING,
-            )
-        ]
-        if omitted is Severity.CRITICAL:
-            reason = f"the report lists only {FINDINGS_MAX} faults of machines"
-            found.append(health.REPORT_CUT.found(reason, remedy=remedy))
-    return found
+    return most_urgent(found)
+
+
+def most_urgent(found: list[Finding]) -> list[Finding]:
+    """Returns `FINDINGS_MAX` findings, and says if there are more. To omit a critical one is critical."""
+    if len(found) <= FINDINGS_MAX:
+        return found
+    ranked = sorted(found, key=lambda row: row.severity.rank)
+    omitted = ranked[FINDINGS_MAX].severity
+    remedy = remedies.investigate("repair the others first")
+    reason = f"{len(found) - FINDINGS_MAX} more machines have faults"
+    severity = None if omitted.is_fault else Severity.WARNING
+    notes = [health.UNCHECKED.found(reason, remedy=remedy, severity=severity)]
+    if omitted is Severity.CRITICAL:
+        reason = f"the report lists only {FINDINGS_MAX} faults of machines"
+        notes.append(health.REPORT_CUT.found(reason, remedy=remedy))
+    return [*ranked[:FINDINGS_MAX], *notes]
 
 
 async def _ask(lan: GossipPool, nodes: set[str], responders: int) -> dict[str, SelfCheck]:
