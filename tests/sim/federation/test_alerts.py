@@ -16,6 +16,7 @@ from proconsul.diagnostics.alerts.job import DeliveryJob
 from proconsul.diagnostics.sites import own_site
 from proconsul.domain.diagnosis.site_report import MEMBER_LIMITS
 from proconsul.net.http.client import ClientResponse
+from proconsul.server.acl import expired_people
 from proconsul.util.gourl import Url
 from tests.sim.federation.layouts import only_primary, starts_from
 from tests.sim.federation.test_site_findings import scraped, token_with
@@ -149,6 +150,7 @@ def test_a_restore_loses_no_recovery_and_repeats_no_notice(federation: Federatio
         s1.run("people add -expires 30d grace")
         s1.run("people add -expires 3d gone")
         s1.run("people remove gone")
+        federation.sleep(expired_people.PAUSE_S + 1)  # The leader notes the expiries of tokens.
         configure(s1, receiver)
         snapshot = federation.snapshot("dc1")
         set_device(s1, "critical")
