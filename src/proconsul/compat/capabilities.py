@@ -162,6 +162,8 @@ class Capability(Flag):
     """Stores `devices` entries, and which machines serve them (docs/design/branches.md)."""
     DEVICE_UDP = 1 << 87
     """Stores the `DeviceUDP` of upstreams, and carries their datagrams (docs/design/envoy.md)."""
+    ALERT_LEDGER = 1 << 115
+    """Keeps a copy of what the receivers of alerts were told (docs/design/diagnosis.md)."""
 
     @property
     def names(self) -> list[str]:
