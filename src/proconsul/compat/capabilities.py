@@ -167,6 +167,8 @@ class Capability(Flag):
     """Stores the `DeviceUDP` of upstreams, and carries their datagrams (docs/design/envoy.md)."""
     DEFAULT_PORTS = 1 << 110
     """Fills in the default port of a service that is stored with only its `Ports`."""
+    ALERT_LEDGER = 1 << 115
+    """Keeps a copy of what the receivers of alerts were told (docs/design/diagnosis.md)."""
 
     @property
     def names(self) -> list[str]:
