@@ -34,9 +34,14 @@ KEEPALIVE_COUNT = 4
 class ConnectError(StreamError):
     """The connection failed. `refused` is True if the host answered that no process listens there."""
 
-    def __init__(self, message: str, *, refused: bool = False) -> None:
+    def __init__(
+        self, message: str, *, refused: bool = False, address: str = "", detail: str = ""
+    ) -> None:
+        """`address` and `detail`, such as "connection refused", are the parts of a message in Go's form."""
         super().__init__(message)
         self.refused = refused
+        self.address = address
+        self.detail = detail
 
 
 class TcpStream(asyncio.BufferedProtocol):
@@ -448,11 +453,16 @@ async def connect(
     except ProxyError as error:
         raise ConnectError(str(error)) from error
     except TimeoutError:
-        raise ConnectError(f"dial tcp {host_port((host, port))}: i/o timeout") from None
+        target = host_port((host, port))
+        message = f"dial tcp {target}: i/o timeout"
+        raise ConnectError(message, address=target, detail="i/o timeout") from None
     except OSError as error:
-        reason = error.strerror or str(error)
+        target = host_port((host, port))
+        detail = (error.strerror or str(error)).lower()
         raise ConnectError(
-            f"dial tcp {host_port((host, port))}: connect: {reason.lower()}",
+            f"dial tcp {target}: connect: {detail}",
             refused=isinstance(error, ConnectionRefusedError),
+            address=target,
+            detail=detail,
         ) from error
     return stream

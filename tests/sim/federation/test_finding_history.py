@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
+from proconsul.diagnostics.sites.history.keeper import LOOK_S, HistoryKeeper
 from proconsul.domain.diagnosis.history import HistoryCopyRequest
 from proconsul.enrolment import client
 from proconsul.rpc import methods
@@ -141,6 +141,25 @@ def test_an_account_reaches_the_end_of_the_gap_whenever_the_link_returns(
         federation.heal()
         federation.sleep(60)
     assert [unknown_s(s1, "dc2", at_s, 50) for at_s in noticed] == [0] * len(noticed)
+
+
+@pytest.mark.ci
+@starts_from(two_datacenters)
+def test_a_crash_of_the_hub_keeps_the_outage_that_it_has_shown_as_a_sentence(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    federation.sleep(30)
+    s1.stop("gateway")
+    federation.sleep(100)
+    (shown,) = entries(s1, "dc1", "gateway-refused")
+    assert shown["Reason"].startswith("nothing listens at the gateway ")
+    s1.power_off()
+    federation.sleep(20)
+    s1.power_on()
+    federation.until(s1.is_ready)
+    kept = entries(s1, "dc1", "gateway-refused")[0]
+    assert seconds(kept) >= seconds(shown) - LOOK_S >= 60
 
 
 @pytest.mark.ci

@@ -123,8 +123,8 @@ def is_silent(failure: Failure) -> bool:
     return failure.cause is routes.BEYOND_GATEWAY
 
 
-def failure_of(error: BaseException) -> Failure:
-    """Explains a single error."""
+def failure_of(error: BaseException, dialled: str = "") -> Failure:
+    """Explains a single error. `dialled` is the gateway that a probe has chosen, which its error lacks."""
     hop_error = next((e for e in chain(error) if isinstance(e, HopError)), None)
     gateway = hop_error.gateway if hop_error is not None else ""
     hop = hop_error.hop if hop_error is not None else DialStage.RPC
@@ -133,7 +133,7 @@ def failure_of(error: BaseException) -> Failure:
         return _of_tls(handshake, hop, reason, gateway)
     connect = next((e for e in chain(error) if isinstance(e, ConnectError)), None)
     if connect is not None:
-        return _of_connect(connect, reason, gateway)
+        return replace(_of_connect(connect, reason, gateway or dialled), gateway=gateway)
     if hop is DialStage.NO_GATEWAY:
         return Failure.at(hop, routes.NO_GATEWAY, reason, ())
     if hop is DialStage.UNKNOWN_DATACENTER:
@@ -142,11 +142,19 @@ def failure_of(error: BaseException) -> Failure:
 
 
 def _of_connect(error: ConnectError, reason: str, gateway: str) -> Failure:
+    """The history and alerts show the reason without the cause, so it must be a sentence by itself."""
+    target = f"the gateway {gateway}" if gateway else error.address or "the server"
     if isinstance(error.__cause__, socket.gaierror):
         cause = routes.UNRESOLVED
+        sentence = f"DNS does not resolve the name of {target}"
+    elif error.refused:
+        cause = routes.GATEWAY_REFUSED
+        sentence = f"nothing listens at {target}"
     else:
-        cause = routes.GATEWAY_REFUSED if error.refused else routes.GATEWAY_SILENT
-    return Failure.at(DialStage.DIAL, cause, reason, gateway=gateway)
+        cause = routes.GATEWAY_SILENT
+        sentence = f"{target} cannot be reached"
+    reason = f"{sentence} ({error.detail or reason})"
+    return Failure.at(DialStage.DIAL, cause, reason)
 
 
 def _of_tls(error: tls.TlsError, hop: DialStage, reason: str, gateway: str) -> Failure:

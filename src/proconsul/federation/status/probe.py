@@ -141,7 +141,8 @@ class FederationProber:
     ) -> ProbeOutcome:
         """Pings `node`, or any server. `is_brief` is for a probe that the firewall probably drops."""
         timeout_s = min(self._timeout_s(datacenter), PROBE_S / 2 if is_brief else PROBE_S)
-        return await self._ping(partial(self._dial, gateway, datacenter, node), timeout_s)
+        dial = partial(self._dial, gateway, datacenter, node)
+        return await self._ping(dial, timeout_s, gateway=str(gateway))
 
     async def gets_any_response(
         self, server: Vantage, gateways: Sequence[Gateway], datacenter: str
@@ -279,14 +280,18 @@ class FederationProber:
         return refusal("write", error) if is_error(error, AccessDeniedError) else None
 
     async def _ping(
-        self, dial: Callable[[float], Awaitable[Stream]], timeout_s: float, clock_of: str = ""
+        self,
+        dial: Callable[[float], Awaitable[Stream]],
+        timeout_s: float,
+        clock_of: str = "",
+        gateway: str = "",
     ) -> ProbeOutcome:
         """Hedges a late ping with a second connection, and returns the first one's failure if both fail.
 
         Lost packets, or one dead gateway among several, can use up the time of a single connection.
         """
         async with self._slots, TaskScope("ping") as scope:
-            attempt = partial(_ping_once, dial, self._until(timeout_s), clock_of)
+            attempt = partial(_ping_once, dial, self._until(timeout_s), clock_of, gateway)
             first: asyncio.Task[ProbeOutcome] = scope.spawn("first", attempt())
             await scope.join(HEDGE_S)
             if not first.done():
@@ -304,7 +309,7 @@ class FederationProber:
 
 
 async def _ping_once(
-    dial: Callable[[float], Awaitable[Stream]], until: float, clock_of: str
+    dial: Callable[[float], Awaitable[Stream]], until: float, clock_of: str, gateway: str
 ) -> ProbeOutcome:
     stream: Stream | None = None
     try:
@@ -318,7 +323,7 @@ async def _ping_once(
         ahead_s = await _clock_ahead_s(client, clock_of, until + 0.5) if clock_of else 0.0
         return ProbeOutcome(None, round_trip_s, stream.peer, ahead_s)
     except (ProconsulError, TimeoutError) as error:
-        return ProbeOutcome(failure_of(error))
+        return ProbeOutcome(failure_of(error, gateway))
     finally:
         if stream is not None:
             stream.abort()

@@ -9,7 +9,8 @@ The finding `no-leader` is shown only for times that no leader has observed.
     a restore                none, since the files are not in snapshots
     a primary on new disks   it gets the accounts, but lacks its own history and the causes of absences
     a promotion              the new primary gets the accounts, and the former one keeps its records
-    a crash                  the last 5 to 30 minutes are unknown, and so are 15 s after the start
+    a crash                  the time since the last reading is unknown, up to 30 minutes, and so are
+                             15 s after the start
     a dead leader            the last 30 s of its record are missing until it returns; accounts fill the gap
     a clock jumps over 5 s   all periods end; skipped time is unknown, repeated time has the findings of
                              both passes, and the future is hidden
@@ -92,7 +93,7 @@ class HistoryKeeper:
                 try:
                     await asyncio.sleep(LOOK_S)
                 except asyncio.CancelledError:
-                    await self.store.save(is_stopping=True)
+                    await self.store.save(with_mark=True)
                     await self.store_changes()
                     raise
 

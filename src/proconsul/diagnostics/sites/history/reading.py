@@ -64,6 +64,8 @@ async def read_history(
         episodes = visible(episodes, partial(_may_read, authorizer, of_site), request.service)
         recorded_s = _recorded_until(store.current.get(name), now_s)
         sites.append(await compute(entries_of, history, episodes, period, recorded_s, now_s))
+    if sites:
+        await store.save_for_reader()
     primary = context.config.identity.primary_datacenter
     since, until = map(_time, period)
     report = h.HistoryReport(context.datacenter, primary, since, until, tuple(sites))

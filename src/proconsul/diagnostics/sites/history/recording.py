@@ -93,7 +93,14 @@ class Recording:
 
 
 def episodes_of(findings: Iterable[Finding]) -> list[Episode]:
-    """Returns an episode without times for each finding. Remedies are not kept, since they become wrong."""
+    """Returns an episode without times for each finding. Remedies are not kept, since they become wrong.
+
+    A site's own probe and that of a route may find one fault. Only the more severe finding is kept.
+    """
+    findings = sorted(findings, key=lambda row: row.severity.rank)
+    worst = {
+        (row.cause, row.service, row.peer, row.reason): row.severity for row in reversed(findings)
+    }
     return [
         Episode(
             cause=row.cause.code,
@@ -104,4 +111,5 @@ def episodes_of(findings: Iterable[Finding]) -> list[Episode]:
             reason=printable(row.reason[:REASON_CHARS_MAX]),
         )
         for row in findings
+        if row.severity is worst[row.cause, row.service, row.peer, row.reason]
     ]

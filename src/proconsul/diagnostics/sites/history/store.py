@@ -7,8 +7,9 @@ history of each site has two parts:
     settled    all that was known at the last change  to the site's file, when a finding begins or ends
     current    the periods that are still growing     for all sites together to one file, called the mark
 
-The mark is written five minutes after a change, and less often the longer nothing happens. After a crash, the
-time since the last mark is unknown.
+The mark is written five minutes after a change, and less often the longer nothing happens. It is also
+written before a reader gets a response, so that a crash erases no time that somebody has seen. After a crash,
+the time since the last mark is unknown.
 """
 
 import asyncio
@@ -21,10 +22,15 @@ from urllib.parse import quote
 from proconsul.diagnostics.sites.history.change_store import ChangeStore
 from proconsul.domain.diagnosis.history import SiteHistory, merge, trim
 from proconsul.federation.status.history.files import HistoryFile
+from proconsul.util.throttle import TokenBucket
 
 MARK_S = 300.0
 MARK_S_MAX = 1800.0
 """Each pause is as long as the quiet time before it: 5, 10, 20, 40, 70 and 100 minutes after a change."""
+READ_MARKS_MAX = 720
+READ_MARK_S = 60.0
+"""Readers cause that many marks in a row, which is an hour of looks, and then one in this time. A screen that
+shows the history all day therefore does not wear out the disk."""
 FORMER_SITES_MAX = 64
 """How many sites keep their history after they have left the federation."""
 
@@ -39,6 +45,9 @@ class HistoryStore:
         self._mark = HistoryFile(data_dir, "mark.json", list[SiteHistory])
         self._marked_at = self._clock()
         self._changed_at = self._clock()
+        self._read_marks = TokenBucket(1 / READ_MARK_S, READ_MARKS_MAX)
+        self._saving = asyncio.Lock()
+        """A file that is being written is no longer outdated, but is not on the disk yet."""
         self.settled: dict[str, SiteHistory] = {}
         self.current: dict[str, SiteHistory] = {}
         self.version = 0
@@ -86,16 +95,22 @@ class HistoryStore:
         for current in await self._mark.load() or ():
             self.extend(current)
 
-    async def save(self, *, is_stopping: bool = False) -> None:
-        """Writes the files that have changed, and the mark if it is due or the server stops."""
-        for name, file in list(self._files.items()):
-            await file.save(self.settled[name])
-        pause_s = min(max(self._marked_at - self._changed_at, MARK_S), MARK_S_MAX)
-        if is_stopping or self._clock() - self._marked_at >= pause_s:
-            self._marked_at = self._clock()
-            # A site whose file lacks a finding must not be marked as observed.
-            saved = (row for row in self.current.values() if not self._file(row.name).is_outdated)
-            await self._mark.save([_without_reasons(row) for row in saved])
+    async def save(self, *, with_mark: bool = False) -> None:
+        """Writes the files that have changed, and the mark if it is due or demanded."""
+        async with self._saving:
+            for name, file in list(self._files.items()):
+                await file.save(self.settled[name])
+            pause_s = min(max(self._marked_at - self._changed_at, MARK_S), MARK_S_MAX)
+            if with_mark or self._clock() - self._marked_at >= pause_s:
+                self._marked_at = self._clock()
+                # A site whose file lacks a finding must not be marked as observed.
+                rows = self.current.values()
+                saved = (row for row in rows if not self._file(row.name).is_outdated)
+                await self._mark.save([_without_reasons(row) for row in saved])
+
+    async def save_for_reader(self) -> None:
+        """Makes durable what a reader is about to get, within the limit of `READ_MARKS_MAX`."""
+        await self.save(with_mark=self._mark.is_outdated and self._read_marks.take(self._clock()))
 
     async def forget_former_sites(self, members: Collection[str]) -> None:
         """Keeps the `FORMER_SITES_MAX` other sites that were observed last."""

@@ -215,6 +215,21 @@ async def test_an_idle_server_writes_only_the_mark_and_a_restart_continues_from_
     assert restarted.read("shop") == h.SiteHistory("shop", ((100, 105),), (down("till", 100, 105),))
 
 
+async def test_a_crash_keeps_what_a_reader_has_got_but_readers_cause_few_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(store_module, "READ_MARKS_MAX", 2)
+    store = HistoryStore(tmp_path)
+    recording = Recording(store)
+    for now_s, kept_s in (100, 100), (105, 105), (110, 105):
+        look(recording, now_s, down("till"))
+        for _ in range(3):
+            await store.save_for_reader()
+        restarted = HistoryStore(tmp_path)
+        await restarted.load()
+        assert restarted.read("shop").episodes == (down("till", 100, kept_s),)
+
+
 async def test_a_site_whose_file_cannot_be_written_is_unknown_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
