@@ -8,6 +8,7 @@ from msgspec import UNSET
 from proconsul.acl.filtering import require
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.diagnostics.review.devices import removal_remarks, unserved_remarks
+from proconsul.diagnostics.review.edge import edge_remarks
 from proconsul.diagnostics.review.names import (
     AddedName,
     names_in_entry,
@@ -71,6 +72,9 @@ async def review(context: ServerContext, request: ReviewRequest, authorizer: Aut
         *of_names.remarks,
         *trial.remarks_on_sites(),
         *trial.remarks_on_devices(),
+        *await run_steps(
+            edge_remarks(context.store, trial.changed, context.datacenter, authorizer)
+        ),
         *await protocol_remarks(context, client, authorizer, trial.changed),
     )
     return Review(remarks=remarks)

@@ -8,10 +8,13 @@ from proconsul.domain.base import NIL, GoStruct, bytes_of, is_nil, raw_bytes
 from proconsul.domain.mesh.config_entries.kinds import (
     DATACENTER_GROUP,
     DEVICES,
+    SERVICE_FAILOVER,
     SERVICE_INTENTIONS,
+    SERVICE_RESOLVER,
     WILDCARD,
     ConfigEntry,
 )
+from proconsul.domain.mesh.config_entries.shared_keys import SHARED_KEYS
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.domain.mesh.intentions.types import IntentionRequest
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
@@ -80,9 +83,12 @@ def unknown_sites_warning(entry: ConfigEntry, known: Iterable[str]) -> str | Non
         SERVICE_INTENTIONS: "An intention that names it has no effect",
         DATACENTER_GROUP: "It adds nothing to the group",
         DEVICES: "Nobody serves its devices",
+        SERVICE_RESOLVER: "No call goes there",
+        SERVICE_FAILOVER: "No call goes there",
+        SHARED_KEYS: "It gets no keys",
     }
     named = set(map(go_lower, entry.named_datacenters())) if entry.KIND in effects else set()
-    if unknown := sorted(named.difference(known, (ALL_BRANCHES, WILDCARD))):
+    if unknown := sorted(named.difference(known, (ALL_BRANCHES, WILDCARD, ""))):
         return (
             f"No datacenter {some_names(unknown)} is known. {effects[entry.KIND]} until it joins."
         )

@@ -111,6 +111,49 @@ def test_an_unknown_site_or_service_is_a_warning_for_a_denial() -> None:
     ]
 
 
+LISTENER = {"Name": "plain", "Port": 80, "Protocol": "http"}
+GATEWAY = {"Kind": "api-gateway", "Name": "edge", "Listeners": [LISTENER]}
+SECURE = LISTENER | {"TLS": {"Certificates": [{"Kind": "inline-certificate", "Name": "sohp"}]}}
+
+
+def route(service: str = "db", **parent: str) -> dict[str, Any]:
+    rules = [{"Services": [{"Name": service}]}]
+    parents = [{"Name": "edge"} | parent]
+    return {"Kind": "http-route", "Name": "shop", "Parents": parents, "Rules": rules}
+
+
+@pytest.mark.parametrize(
+    ("change", "warning"),
+    [
+        ({"Entry": route(Name="egde")}, 'from the gateway "egde": gateway was not found'),
+        ({"Entry": route(SectionName="plian")}, 'no http listener named "plian"'),
+        ({"Entry": route("bd")}, 'service-defaults of "bd"'),
+        ({"Op": "delete", "Entry": GATEWAY}, '"shop" gets no calls from the gateway "edge"'),
+        ({"Entry": GATEWAY | {"Listeners": [SECURE]}}, 'certificate "sohp" not found'),
+        ({"Entry": {"Kind": "gateway-policy", "Name": "egde"}}, "has no effect"),
+        (
+            {
+                "Entry": {
+                    "Kind": "service-resolver",
+                    "Name": "db",
+                    "Redirect": {"Datacenter": "cd2"},
+                }
+            },
+            "No datacenter cd2 is known",
+        ),
+    ],
+)
+def test_a_name_that_leads_nowhere_is_a_warning(change: dict[str, Any], warning: str) -> None:
+    remarks = review(reviewer(HTTP, GATEWAY, route()), change).remarks
+    assert any(warning in remark.text and remark.is_warning for remark in remarks), remarks
+
+
+def test_a_route_and_its_gateway_may_come_in_one_change() -> None:
+    policy = {"Kind": "gateway-policy", "Name": "edge"}
+    changes = ({"Entry": row} for row in (route(), policy, GATEWAY))
+    assert texts(review(reviewer(HTTP), *changes), r.UNMATCHED) == []
+
+
 def test_a_review_returns_the_refusals_of_the_write() -> None:
     server = reviewer(entry({"Name": "dc:dc1/web", "Action": "allow"}))
     for change, reason in (
