@@ -39,7 +39,7 @@ scrape_configs:
         target_label: __address__
     metric_relabel_configs:
       - source_labels: [__name__]
-        regex: envoy_cluster_(zone_)?upstream_(rq_xx|rq_time_bucket|cx_(total|active|connect_fail|none_healthy|.x_bytes_total))
+        regex: envoy_cluster_(zone_)?upstream_(rq|rq_xx|rq_time_bucket|cx_(total|active|connect_fail|none_healthy|.x_bytes_total))
         action: keep
 
 # 3. The console asks one Prometheus. If yours already has the metrics of all datacenters, delete the next job.

@@ -35,6 +35,7 @@ from tests.support.simulation.shared_keys import (
 from tests.support.simulation.wan_meter import WanMeter
 from tests.support.simulation.wiretap import Wiretap
 
+SHARING = "/v1/internal/key-sharing"
 PRICES = {"prices/apple": "3", "prices/pear": "4"}
 
 
@@ -80,6 +81,12 @@ def test_a_branch_has_a_read_only_copy_until_the_sharing_ends(federation: Federa
         assert refused.status in (403, 409)
         assert b"read-only copy of those in dc1" in refused.body
     assert t1.put("/v1/kv/prices", b"not under the prefix")
+    for query in "key=prices/new", "key=&recurse":
+        shared = {"ReadOnly": "", "Prefixes": [PREFIX], "CopiedTo": ["dc2"]}
+        assert s1.get(f"{SHARING}?{query}") == shared
+        for copy in t1.get(f"{SHARING}?{query}"), s1.get(f"{SHARING}?{query}&dc=dc2"):
+            assert "read-only copy of those in dc1" in copy["ReadOnly"]
+    assert not any(t1.get(f"{SHARING}?key=prices").values())
     end_sharing(s1)
     s1.run("kv delete -recurse prices/")
     federation.until(lambda: not is_read_only(t1), 5)
@@ -97,6 +104,13 @@ def test_sharing_needs_operator_write_and_the_whole_prefix(federation: Federatio
     for token in weak:
         assert s1.http("PUT", "/v1/config", entry(), token).status == 403
     assert s1.http("PUT", "/v1/config", entry(), allowed)
+    for query, statuses in (
+        ("key=prices/cost", [403, 200, 200]),
+        ("key=prices/&recurse", [403, 200, 403]),
+    ):
+        assert [
+            s1.http("GET", f"{SHARING}?{query}", token=each).status for each in weak
+        ] == statuses
     for token in weak:
         assert s1.http("DELETE", "/v1/config/shared-keys/prices", token=token).status == 403
     assert s1.http("PUT", "/v1/config", entry(Prefix="prices"), allowed).status == 403

@@ -29,7 +29,7 @@ _KUBERNETES = {
 }
 _METHOD_FIELDS = (
     "MaxTokenTTL", "Name", "Type", "DisplayName", "Description", "TokenLocality", "TokenNameFormat",
-    "Config!", "CreateIndex", "ModifyIndex", "Namespace",
+    "MaxExpirationTime", "Config!", "CreateIndex", "ModifyIndex", "Namespace",
 )  # fmt: skip
 _NAME = string_flag("name", "The name of the auth method.")
 _SHOWN = (s.meta_flag("auth method"), FORMAT_FLAG, *NAMESPACED_FLAGS)
@@ -43,6 +43,10 @@ _CONTENT = (
         parse_duration_ns,
         0,
         value_name="duration",
+    ),
+    string_flag(
+        "max-expiration-time",
+        "A time in RFC 3339 that no new token outlives, or never. Even -no-merge keeps it",
     ),
     string_flag("token-locality", "Where its tokens are valid {local|global}"),
     string_flag("token-name-format", "The name of its tokens, with variables as in ${value.team}"),
@@ -63,6 +67,8 @@ def _pretty_method(method: ACLAuthMethod, *, meta: bool) -> str:
     text += f"Description:   {method.description}\n"
     if method.max_token_ttl:
         text += f"MaxTokenTTL:   {method.max_token_ttl}\n"
+    if method.max_expiration_time:
+        text += f"MaxExpirationTime: {method.max_expiration_time}\n"
     if method.token_locality:
         text += f"TokenLocality: {method.token_locality}\n"
     if method.token_name_format:
@@ -141,6 +147,7 @@ def _fields(parsed: Parsed, base: ACLAuthMethod, load: _Load) -> dict[str, Any]:
         "display_name": parsed.given.get("display-name"),
         "description": parsed.given.get("description"),
         "max_token_ttl": parsed.given.get("max-token-ttl"),
+        "max_expiration_time": parsed.given.get("max-expiration-time"),
         "token_locality": parsed.given.get("token-locality"),
         "token_name_format": parsed.given.get("token-name-format"),
         "config": _config(parsed, base, load),

@@ -114,11 +114,11 @@ class MeshOperations[ClientT](ApiGroup[ClientT]):
         """Reports the current rates, errors and latency of calls in all datacenters.
 
         Each of the `Calls` has its `Source`, `Destination`, their datacenters and the `Protocol`.
-        `Rate`, `Errors`, `Rejected` (4xx) and `Bytes` are per second, averaged over
-        `WindowSeconds`. `Open` counts TCP connections, and `P50`, `P95` and `P99` are milliseconds.
-        `LocalReply` says why an API gateway has responded itself. `Measured` lists the callers that
-        were read, and `Gaps` has a finding for all that is missing. The first request takes about
-        three seconds.
+        `Rate`, `Errors`, `Rejected` (4xx), `Forbidden` (403) and `Bytes` are per second, averaged
+        over `WindowSeconds`. `Open` counts TCP connections, and `P50`, `P95` and `P99` are
+        milliseconds. `LocalReply` says why an API gateway has responded itself. `Measured` lists
+        the callers that were read, and `Gaps` has a finding for all that is missing. The first
+        request takes about three seconds.
 
         Permissions: service:read on any service.
 

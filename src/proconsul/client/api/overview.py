@@ -273,6 +273,28 @@ class OverviewOperations[ClientT](ApiGroup[ClientT]):
         return ApiCall("GET", f"/v1/internal/ui/metrics-proxy/{path}", returns="Any")
 
     @operation
+    def key_sharing(
+        self, *, key: str | None = None, recurse: bool = False, dc: str | None = None
+    ) -> ApiCall[models.KeySharing]:
+        """Says what a write would do to shared keys: which `Prefixes` it changes, and which
+        datacenters it is `CopiedTo`.
+
+        For a copy, `ReadOnly` has the refusal. Consul lacks this route.
+
+        Permissions: key:read on the key.
+
+        Args:
+            key: The key, which need not exist
+            recurse: Asks about deleting all keys that begin with `key`
+        """
+        return ApiCall(
+            "GET",
+            "/v1/internal/key-sharing",
+            query={"key": key or None, "recurse": recurse or None, "dc": dc or None},
+            returns="KeySharing",
+        )
+
+    @operation
     def console(self) -> ApiCall[models.ConsoleInfo]:
         """Returns what the console needs at its start, such as the `Datacenter` and the
         `PrimaryDatacenter`.

@@ -17,6 +17,7 @@ class ACLAuthMethod(Model):
     max_token_ttl: str = json_field("MaxTokenTTL")
     token_locality: str = json_field("TokenLocality")
     token_name_format: str = json_field("TokenNameFormat")
+    max_expiration_time: str = json_field("MaxExpirationTime")
     config: dict[str, Any] = json_field("Config")
     create_index: int = json_field("CreateIndex")
     modify_index: int = json_field("ModifyIndex")

@@ -229,6 +229,7 @@ class MeasuredCall(Model):
     rate: float = json_field("Rate")
     errors: float = json_field("Errors")
     rejected: float = json_field("Rejected")
+    forbidden: float = json_field("Forbidden")
     open: int = json_field("Open")
     bytes: float = json_field("Bytes")
     p50: float | None = json_field("P50")

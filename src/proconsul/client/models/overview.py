@@ -37,6 +37,14 @@ class IngressAddresses(Model):
     addresses: list[str] = json_field("Addresses")
 
 
+class KeySharing(Model):
+    """An object of `overview.key_sharing`."""
+
+    read_only: str = json_field("ReadOnly")
+    prefixes: list[str] = json_field("Prefixes")
+    copied_to: list[str] = json_field("CopiedTo")
+
+
 class NodeInfo(Model):
     """An object of `overview.nodes` and other operations."""
 

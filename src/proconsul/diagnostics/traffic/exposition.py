@@ -3,7 +3,8 @@
 Metrics have Envoy's names and Consul's labels, so that a query also works for directly scraped Envoys.
 
     envoy_cluster_upstream_rq_xx, _rq_time       responses by class, and their latency
-    envoy_cluster_zone_upstream_rq_*             the same for each `consul_failover_target`
+    envoy_cluster_upstream_rq                    responses with 403, which include denials by intentions
+    envoy_cluster_zone_upstream_rq*              the same for each `consul_failover_target`
     envoy_cluster_upstream_cx_*                  attempts to connect, their failures, and bytes
     envoy_cluster_ssl_connection_error           failed handshakes
     envoy_cluster_grpc_{server,client}_errors    failed gRPC calls
@@ -160,6 +161,8 @@ def _add_cluster(families: _Families, labels: str, cluster: ClusterSample) -> No
         families.add(
             f"{prefix}upstream_rq_xx", "counter", with_class, cluster.counters.get(name, 0)
         )
+    with_code = f'{labels},envoy_response_code="403"'
+    families.add(f"{prefix}upstream_rq", "counter", with_code, cluster.forbidden)
     histogram = f"{prefix}upstream_rq_time"
     times = cluster.latency_ms.items()
     buckets = [0] * (len(BUCKETS_MS) + 1)

@@ -44,6 +44,9 @@ ID_SECRET = "secret"
 ID_ACCESSOR = "accessor"
 """The fields by which a token can be looked up."""
 
+NEVER = "never"
+"""Removes the `MaxExpirationTime` of an auth method."""
+
 REDACTED = "<hidden>"
 """Replaces a secret that the reader may not see."""
 
@@ -308,6 +311,10 @@ class ACLAuthMethod(GoStruct, frozen=True, gc=False):
     max_token_ttl_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
     token_locality: str = ""
     token_name_format: TokenName = UNSET
+    max_expiration_time: Annotated[str | UnsetType, Tag.OMIT_EMPTY, Capability.LOGIN_DEADLINES] = (
+        UNSET
+    )
+    """In RFC 3339. No new token outlives it. A write without it keeps it, and one with `NEVER` removes it."""
     config: Annotated[dict[str, Any] | None, Tag.KEEP_EMPTY] = None
     create_index: Uint64 = 0
     modify_index: Uint64 = 0

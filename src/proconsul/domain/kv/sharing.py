@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import NIL, GoStruct, Uint64
+from proconsul.domain.options import QueryOptions
 from proconsul.domain.system_metadata import Record
 from proconsul.util.goquote import go_quote
 
@@ -148,6 +149,25 @@ def overlaps(first: str, second: str) -> bool:
 def read_only_message(prefix: str, primary: str) -> str:
     """Returns the error for a write to a copy."""
     return f"the keys under {go_quote(prefix)} are a read-only copy of those in {primary}: write them there"
+
+
+class SharingRequest(QueryOptions, frozen=True, gc=False):
+    """Asks what a write of a key, or the deletion of a prefix, would do to shared keys."""
+
+    datacenter: str = ""
+    key: str = ""
+    recurse: bool = False
+
+
+class KeySharing(GoStruct, frozen=True, gc=False):
+    """Where else a write would arrive, or why it would be refused."""
+
+    read_only: str = ""
+    """The refusal of a write to a copy, or ""."""
+    prefixes: tuple[str, ...] = ()
+    """The shared prefixes that the write would change."""
+    copied_to: tuple[str, ...] = ()
+    """The other datacenters that get the change, sorted."""
 
 
 class SharedRow(GoStruct, frozen=True, gc=False):

@@ -116,6 +116,8 @@ class ClusterSample(Struct, array_like=True):
     """The connections that are open now."""
     latency_ms: dict[Count, Count] = {}
     """The number of responses by their time, which is rounded down to two significant digits."""
+    forbidden: Count = 0
+    """The responses with 403 or gRPC's PERMISSION_DENIED. Older leaders refuse new keys in `counters`."""
 
 
 class ProxySample(GoStruct, frozen=True):
@@ -186,6 +188,8 @@ class MeasuredCall(GoStruct, frozen=True, kw_only=True):
     errors: Figure
     rejected: Figure
     """Responses with 4xx, or with a gRPC status that blames the caller."""
+    forbidden: Figure = 0.0
+    """The part of `rejected` with 403 or PERMISSION_DENIED, which is how an intention denies a request."""
     open: Count
     bytes: Figure
     p50: Figure | None

@@ -78,13 +78,8 @@ class _Share(Struct):
     """By datacenter: the digest in its last response, and the time of that."""
 
     def includes(self, site: str, *, is_branch: bool) -> bool:
-        """Returns True if a datacenter gets the keys.
-
-        It gets them if the entry includes it. A former primary that has had the originals also gets them,
-        unless it has become a branch since. Otherwise it would go on accepting writes that reach nobody.
-        """
-        is_former_primary = not is_branch and site in (self.record.former_primaries or ())
-        return is_former_primary or self.entry.includes(site, is_branch=is_branch)
+        """Returns True if a datacenter gets the keys."""
+        return self.entry.reaches(site, self.record, is_branch=is_branch)
 
     def note_sent(self, site: str, digest: str) -> None:
         """Notes which version was sent to a site, and the time of the first response with it."""

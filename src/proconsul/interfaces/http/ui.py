@@ -13,7 +13,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, NodeInfo, ServiceName
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.errors import NoLeaderError
+from proconsul.domain.errors import NoLeaderError, UnknownMethodError
+from proconsul.domain.kv.sharing import SharingRequest
 from proconsul.domain.mesh.gateways import GatewayService, ServiceInfo
 from proconsul.domain.options import (
     DCSpecificRequest,
@@ -23,6 +24,7 @@ from proconsul.domain.options import (
     ServiceSpecificRequest,
 )
 from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.json_body import Rows, lists_as_rows, report_as_rows
 from proconsul.interfaces.http.options import query_options, query_peer, wait_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -46,6 +48,19 @@ def console(api: HttpApi, req: ApiRequest) -> Response:
     own = api.config.datacenter
     primary = api.config.identity.primary_datacenter or own
     return api.json(req, ConsoleInfo(own, primary, api.config.ui_metrics.has_prometheus))
+
+
+async def key_sharing(api: HttpApi, req: ApiRequest) -> Response:
+    """Says where else a write of keys would arrive, or that they are a read-only copy."""
+    request = SharingRequest(
+        key=req.first("key"), recurse=req.has("recurse"), **query_options(req, api.config)
+    )
+    try:
+        return api.json(req, json_view(await query_any_server(api, methods.KVS_SHARING, request)))
+    except UnknownMethodError:
+        raise HttpError(
+            501, "A server runs Consul or an older release, which cannot tell"
+        ) from None
 
 
 async def nodes(api: HttpApi, req: ApiRequest) -> Response:

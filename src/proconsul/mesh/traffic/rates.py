@@ -22,11 +22,12 @@ from proconsul.domain.mesh.traffic import (
 
 
 class CallTally(Struct):
-    """Numbers of calls, or their rates. `errors + rejected <= calls`."""
+    """Numbers of calls, or their rates. `errors + rejected <= calls` and `forbidden <= rejected`."""
 
     calls: float = 0.0
     errors: float = 0.0
     rejected: float = 0.0
+    forbidden: float = 0.0
     bytes: float = 0.0
     open: int = 0
     latency_ms: Counter[int] = field(default_factory=Counter)
@@ -37,6 +38,7 @@ class CallTally(Struct):
         self.calls += other.calls / duration_s
         self.errors += other.errors / duration_s
         self.rejected += other.rejected / duration_s
+        self.forbidden += other.forbidden / duration_s
         self.bytes += other.bytes / duration_s
         self.open += other.open
         self.latency_ms.update(other.latency_ms)
@@ -83,6 +85,7 @@ def measure_calls(pairs: Iterable[SamplePair]) -> list[MeasuredCall]:
             rate=round(tally.calls, 3),
             errors=round(tally.errors, 3),
             rejected=round(tally.rejected, 3),
+            forbidden=round(tally.forbidden, 3),
             open=min(tally.open, 1 << 53),  # a sum of forged values must still be encodable
             bytes=round(tally.bytes, 3),
             p50=tally.percentile_ms(0.5),
@@ -124,6 +127,7 @@ def _increase(before: ClusterSample | None, after: ClusterSample) -> ClusterSamp
         after,
         counters=_subtract(after.counters, before.counters),
         latency_ms=_subtract(after.latency_ms, before.latency_ms),
+        forbidden=max(0, after.forbidden - before.forbidden),
     )
 
 
@@ -178,7 +182,16 @@ def _requests(requested: Callee, changes: list[ClusterSample]) -> list[tuple[Cal
     unzoned = max(0, total["upstream_rq_5xx"] - sum(tally.errors for _, tally in tallies))
     tallies.append((requested, CallTally(calls=unzoned, errors=unzoned)))
     _add_grpc_statuses([tally for _, tally in tallies], total)
+    forbidden = sum(change.forbidden for change in changes if change.zone is None)
+    _add_forbidden([tally for _, tally in tallies], forbidden)
     return tallies
+
+
+def _add_forbidden(tallies: list[CallTally], forbidden: int) -> None:
+    """Gives each zone the same share of its rejections, since Envoy has no zones for gRPC's statuses."""
+    rejected = max(sum(tally.rejected for tally in tallies), forbidden, 1)
+    for tally in tallies:
+        tally.forbidden = tally.rejected * forbidden / rejected
 
 
 def _responses(counters: Counter[CounterName], latency_ms: Counter[int]) -> CallTally:

@@ -25,7 +25,8 @@ _NAME_CHARS_MAX = 1024
 _COUNTERS: Mapping[str, CounterName] = {name: name for name in get_args(CounterName)}
 _OPEN = "upstream_cx_active"
 _LATENCY = "upstream_rq_time"
-_WANTED = "|".join(map(re.escape, (*_COUNTERS, _OPEN, _LATENCY)))
+_FORBIDDEN = "upstream_rq_403"
+_WANTED = "|".join(map(re.escape, (*_COUNTERS, _OPEN, _LATENCY, _FORBIDDEN)))
 _LOCAL = "|".join(re.escape(reply.statistic) for reply in LOCAL_REPLIES.values())
 _FILTER = rf"^cluster\..*\.({_WANTED}|grpc\..*\.[1-9]\d?)$|\.({_LOCAL})$"
 _TARGET = f"/stats?usedonly&format=json&histogram_buckets=detailed&filter={quote(_FILTER)}"
@@ -35,6 +36,7 @@ _ZONE = re.compile(r"zone\.[^.]+\.(.+)\.(\w+)")
 _GRPC_STATUS = re.compile(r"grpc\..+\.([1-9]\d?)")
 _GRPC_SERVER_ERRORS = frozenset({"2", "4", "12", "13", "14", "15"})
 """UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS, as in OpenTelemetry."""
+_GRPC_PERMISSION_DENIED = "7"
 _NOT_FOR_CLIENTS = re.compile(r"cluster\.|http\.(?!ingress_upstream_)")
 """It excludes the listeners for health checks and metrics from the responses of a gateway."""
 _CONNECTIONS = re.compile(r"cluster\.(.+)\.upstream_cx_(?:total|none_healthy)")
@@ -162,7 +164,10 @@ class _Samples:
         if (found := self._locate(full_name)) is None:
             return
         sample, name = found
-        if status := _GRPC_STATUS.fullmatch(name):
+        status = _GRPC_STATUS.fullmatch(name)
+        if name == _FORBIDDEN or (status and status[1] == _GRPC_PERMISSION_DENIED):
+            sample.forbidden += value
+        if status:
             is_server_error = status[1] in _GRPC_SERVER_ERRORS
             name = "grpc.server_errors" if is_server_error else "grpc.client_errors"
         if name == _OPEN:

@@ -5,6 +5,7 @@ from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse
 from proconsul.domain.kv import session as ss
 from proconsul.domain.kv import txn
 from proconsul.domain.kv import types as k
+from proconsul.domain.kv.sharing import KeySharing, SharingRequest
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Access, BranchAccess, Method, Owner, write
 
 # fmt: off
@@ -14,6 +15,7 @@ KVS_APPLY = write("KVS.Apply", k.KVSRequest, bool,
 KVS_GET = Method("KVS.Get", k.KeyRequest, k.IndexedDirEntries, is_cacheable=True)
 KVS_LIST = Method("KVS.List", k.KeyRequest, k.IndexedDirEntries, is_cacheable=True)
 KVS_LIST_KEYS = Method("KVS.ListKeys", k.KeyListRequest, k.IndexedKeyList, is_cacheable=True)
+KVS_SHARING = Method("KVS.Sharing", SharingRequest, KeySharing)
 KVS_SHARED_CHANGES = Method("KVS.SharedChanges", ChangesRequest, ChangesResponse,
     access=Access.SERVERS, is_synchronous=False,
     branch=BranchAccess("Reads the keys of the `shared-keys` entries that name the branch.",

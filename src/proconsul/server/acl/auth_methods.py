@@ -1,6 +1,10 @@
 """`ACL.AuthMethod*`. Auth methods belong to one datacenter, and are not replicated."""
 
+from contextlib import suppress
 from copy import replace
+from datetime import datetime
+
+from msgspec import UNSET, UnsetType
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import bindings, oidc
@@ -17,6 +21,7 @@ from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX, TOKEN_LIFE_NS_MIN, Ac
 from proconsul.server.reads import RequestError, read, refuse
 from proconsul.server.writes.check_and_set import require_unchanged
 from proconsul.state.table import AUTH_METHODS
+from proconsul.util.clock import rfc3339
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.steps import batched
 
@@ -75,7 +80,7 @@ class AuthMethods:
         command = r.ACLAuthMethodBatchSetRequest([method])
         await self._context.settled(MessageType.ACL_AUTH_METHOD_SET, command)
         require_unchanged(self._rows.by_name(AUTH_METHODS, method.name).value, request.cas)
-        await self._store(self._checked(method))
+        await self._store(self._checked(request.auth_method))
         return self._rows.by_name(AUTH_METHODS, method.name).value or method
 
     async def _store(self, method: t.ACLAuthMethod) -> None:
@@ -100,7 +105,10 @@ class AuthMethods:
         if method.type not in ("", existing.type):
             raise RequestError("the Type field of an Auth Method is immutable")
         # Tokens refer to the name in its exact spelling, and must be found when the method is deleted.
-        return replace(method, name=existing.name, type=existing.type)
+        method = replace(method, name=existing.name, type=existing.type)
+        # Consul's clients drop this field, and their updates must not bring access back.
+        deadline = method.max_expiration_time or existing.max_expiration_time
+        return replace(method, max_expiration_time=_checked_deadline(deadline))
 
     def _check_name_format(self, method: t.ACLAuthMethod, blank: bindings.LoginIdentity) -> None:
         refuse(self._system.token_name_refusal())
@@ -163,6 +171,20 @@ class AuthMethods:
                 await self._system.call_primary(methods.ACL_TOKEN_DELETE, request)
         # Later tokens are from the new primary's method of the same name, and our copies must stay.
         await self._store(replace(method, token_locality="local"))
+
+
+def _checked_deadline(deadline: str | UnsetType) -> str | UnsetType:
+    """Returns a `MaxExpirationTime` in UTC, as it is stored. Raises `RequestError`."""
+    if not deadline or deadline == t.NEVER:
+        return UNSET
+    with suppress(ValueError, OverflowError):
+        moment = datetime.fromisoformat(deadline)
+        if moment.tzinfo and (stored := rfc3339(int(moment.timestamp()))):
+            return stored
+    raise RequestError(
+        "Invalid Auth Method: MaxExpirationTime must be a time with its zone, such as"
+        f' "2030-01-31T23:00:00Z", or "{t.NEVER}"'
+    )
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:

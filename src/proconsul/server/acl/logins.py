@@ -11,7 +11,7 @@ from copy import replace
 
 from msgspec import UNSET
 
-from proconsul.domain.acl import bindings
+from proconsul.domain.acl import bindings, oidc
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Authorizer
@@ -21,6 +21,7 @@ from proconsul.domain.acl.identities import (
     synthetic_policies,
     valid_policies,
 )
+from proconsul.domain.base import raw_time
 from proconsul.domain.errors import (
     AclNotFoundError,
     DomainError,
@@ -34,10 +35,11 @@ from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.server.acl.read_only import store_if_linked
-from proconsul.server.acl.system import AclSystem
+from proconsul.server.acl.system import TOKEN_LIFE_NS_MIN, AclSystem
 from proconsul.server.acl.tokens import Tokens
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, Table
+from proconsul.util.clock import parse_rfc3339
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 
@@ -75,12 +77,24 @@ class Logins:
             raise NoBindingError(
                 f"of the auth method {method.name} grants anything to this identity"
             )
-        return replace(
-            token,
-            name=self._token_name(method, identity) or UNSET,
-            local=not method.is_global,
-            expiration_ttl_ns=method.max_token_ttl_ns,
-        )
+        name = self._token_name(method, identity) or UNSET
+        return self._expiring(replace(token, name=name, local=not method.is_global), method)
+
+    def _expiring(self, token: t.ACLToken, method: t.ACLAuthMethod) -> t.ACLToken:
+        """Returns a new token that ends with the method's lifetime or its deadline, whichever is first."""
+        ttl_ns = method.max_token_ttl_ns or (oidc.TOKEN_TTL_NS if method.type == oidc.TYPE else 0)
+        if not (deadline := method.max_expiration_time):
+            return replace(token, expiration_ttl_ns=ttl_ns)
+        now_ns = self._context.unix_ns()
+        left_ns = int(parse_rfc3339(deadline)) * 10**9 - now_ns
+        if left_ns <= TOKEN_LIFE_NS_MIN:
+            raise PermissionDeniedError(
+                f"the logins of the auth method {method.name} end at {deadline}: ask an"
+                " administrator to change its MaxExpirationTime"
+            )
+        if 0 < ttl_ns < left_ns:
+            return replace(token, expiration_ttl_ns=ttl_ns)
+        return replace(token, raw_expiration_time=raw_time(now_ns + left_ns))
 
     def _token_name(self, method: t.ACLAuthMethod, identity: bindings.LoginIdentity) -> str:
         """Returns "" and logs why if the token cannot have its name, which is no reason to fail a login."""

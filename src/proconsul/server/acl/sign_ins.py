@@ -137,7 +137,6 @@ class SignIns:
             accessor_id=_accessor_id(secret, branch),
             secret_id=secret,
             description=people.description_of(name),
-            expiration_ttl_ns=method.max_token_ttl_ns or oidc.TOKEN_TTL_NS,
         )
         created_ns = creation_time_ns(self._context, token, self._context.unix_ns())
         return replace(token, raw_create_time=raw_time(created_ns))

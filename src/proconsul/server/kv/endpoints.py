@@ -8,6 +8,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import is_byte_field
 from proconsul.domain.kv import types as kv
 from proconsul.domain.kv.session import id_problem
+from proconsul.domain.kv.sharing import KeySharing, SharingRequest
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -15,7 +16,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.kv.hidden_keys import HiddenKeys
 from proconsul.server.kv.leader import LockDelays, reap_forever
 from proconsul.server.kv.moved_locks import is_delayed
-from proconsul.server.kv.shares import needs_fence, refuse_copy
+from proconsul.server.kv.shares import needs_fence, refuse_copy, sharing_of
 from proconsul.server.kv.txn import Txn
 from proconsul.server.reads import RequestError, Scanner, read
 from proconsul.server.subsystem import Subsystem
@@ -104,6 +105,15 @@ class Kvs:
 
         return await self._scanner.scan("ListKeys", request, call, query)
 
+    async def sharing(self, request: SharingRequest, call: Call) -> KeySharing:
+        """The response for a prefix names those below it, so it needs the permission to delete them."""
+        key = request.key
+        if request.recurse:
+            require(call.authorizer.key_write_prefix(key), "key:write", key)
+        else:
+            call.authorizer.require("key:read", key)
+        return sharing_of(self._context, kv.KV_DELETE_TREE if request.recurse else kv.KV_SET, key)
+
     def _require_list(self, authorizer: Authorizer, prefix: str) -> None:
         """With `acl.enable_key_list_policy`, permission to read the keys is not enough to list them."""
         if self._context.config.acl.enable_key_list_policy:
@@ -120,6 +130,7 @@ def key_value_store(context: ServerContext) -> Subsystem:
         Endpoint(methods.KVS_GET, Cost.POINT, kvs.get),
         Endpoint(methods.KVS_LIST, Cost.ROWS, kvs.list),
         Endpoint(methods.KVS_LIST_KEYS, Cost.ROWS, kvs.list_keys),
+        Endpoint(methods.KVS_SHARING, Cost.POINT, kvs.sharing),
         *Txn(context, lock_delays).endpoints(),
     ]
     return Subsystem(endpoints, leader_routines={"tombstones": lambda: reap_forever(context)})

@@ -104,6 +104,22 @@ def refuse_copy(context: ServerContext, verb: str, key: str) -> None:
             raise PermissionDeniedError(message)
 
 
+def sharing_of(context: ServerContext, verb: str, key: str) -> s.KeySharing:
+    """Returns where else a write would arrive, or its refusal."""
+    records = {row.prefix: row for row in written_prefixes(context.store.tables, verb, key)}
+    prefixes = tuple(sorted(records))
+    if prefixes and not context.config.identity.is_primary:
+        return s.KeySharing(s.read_only_message(prefixes[0], context.primary.datacenter), prefixes)
+    sites = {
+        site
+        for entry in _entries(context)
+        if (record := records.get(entry.prefix))
+        for site, is_branch in context.groups.sites().items()
+        if site != context.datacenter and entry.reaches(site, record, is_branch=is_branch)
+    }
+    return s.KeySharing("", prefixes, tuple(sorted(sites)))
+
+
 def needs_fence(context: ServerContext, writes: Iterable[tuple[str, str]]) -> bool:
     """Returns True if a promotion must wait for one of these (verb, key), because it changes originals."""
     t = context.store.tables

@@ -105,6 +105,20 @@ def test_calls_errors_and_rejections(
     assert {callee: (row.calls, row.errors, row.rejected) for callee, _, row in counted} == expected
 
 
+def test_the_denials_among_the_rejections_are_counted_where_the_calls_went() -> None:
+    def forbidden(before: list[ClusterSample], after: list[ClusterSample]) -> dict[Callee, float]:
+        return {callee: row.forbidden for callee, _, row in count_calls(before, after)}
+
+    def http(rejected: int, denied: int) -> list[ClusterSample]:
+        counts = {"upstream_rq_4xx": rejected, "upstream_rq_403": denied}
+        places = "failover~api.dc1", ZONE
+        return parse("http", {f"{at}.{name}": n for at in places for name, n in counts.items()})
+
+    assert forbidden(http(10, 4), http(20, 11)) == {PEER: 7}
+    statuses = {"api.dc1.upstream_rq_2xx": 9, "api.dc1.grpc.a.B.C.7": 5, "api.dc1.grpc.a.B.C.5": 2}
+    assert forbidden([], parse("grpc", statuses)) == {HERE: 5}
+
+
 def test_only_the_increase_counts_unless_the_cluster_has_begun_again() -> None:
     before = parse("http", {"api.dc1.upstream_rq_2xx": 1000}, [(3, 1000)])
     for after in (

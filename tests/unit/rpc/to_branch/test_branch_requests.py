@@ -36,6 +36,7 @@ NO_CREDENTIALS = {
     "InheritedKeysRequest.keys",
     "KVSRequest.dir_ent.key",
     "KeyRequest.key",
+    "SharingRequest.key",
     "TxnRequest.ops.kv.dir_ent.key",
     "TxnReadRequest.ops.kv.dir_ent.key",
     "RevokeRequest.key",

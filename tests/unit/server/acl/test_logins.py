@@ -13,6 +13,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest
 from proconsul.net.http import json_client
 from proconsul.rpc import methods
+from proconsul.util.clock import rfc3339
 from proconsul.util.errors import ProconsulError
 from tests.support.issuer_support import Issuer, serving_issuer
 from tests.support.promotion_support import Federation, federation
@@ -90,6 +91,32 @@ async def test_rules_of_all_types_grant_what_their_selectors_match(tmp_path: Pat
         later = await login(world, "dc1")
         await world.rpc("dc1", methods.ACL_AUTH_METHOD_DELETE, auth_method_name="M")
         assert not holders(world, root) | holders(world, later)
+
+
+async def test_no_login_outlives_the_deadline_of_its_method(tmp_path: Path) -> None:
+    async with federation(tmp_path, 1) as world:
+        end_s = world.servers["dc1"].context.unix_ns() // 10**9 + 7200
+        await set_method(world, "dc1", max_expiration_time=rfc3339(end_s))
+        await bind(world, "dc1")
+        for ttl_ns in 0, 3 * HOUR_NS:  # These updates omit the deadline, as Consul's clients do.
+            await set_method(world, "dc1", max_token_ttl_ns=ttl_ns)
+            assert (await login(world, "dc1")).expires_ns == end_s * 10**9
+        await set_method(world, "dc1", max_token_ttl_ns=HOUR_NS)
+        short = await login(world, "dc1")
+        assert short.expires_ns == short.created_ns + HOUR_NS
+
+        await set_method(world, "dc1", max_expiration_time="2020-01-01T01:00:00+01:00")
+        with pytest.raises(ProconsulError, match="auth method m end at 2020-01-01T00:00:00Z"):
+            await login(world, "dc1")
+        for invalid in "2040-01-01", "soon", "0001-01-01T00:00:00+01:00":
+            with pytest.raises(ProconsulError, match="must be a time with its zone"):
+                await set_method(world, "dc1", max_expiration_time=invalid)
+        await set_method(world, "dc1", max_expiration_time="never")
+        assert (await login(world, "dc1")).expires_ns is None
+
+        world.servers["dc1"].context.replicas.joining = CONSUL
+        with pytest.raises(ProconsulError, match="MaxExpirationTime"):
+            await set_method(world, "dc1", max_expiration_time=rfc3339(end_s))
 
 
 async def test_mistakes_in_methods_and_rules_are_refused_by_name(tmp_path: Path) -> None:

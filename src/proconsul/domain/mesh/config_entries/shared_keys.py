@@ -12,6 +12,7 @@ from msgspec import structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.kv.sharing import SharedPrefix
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.config_entries.match_checks import name_problems
 from proconsul.domain.mesh.config_entries.members import is_chosen, member_problems, normal_names
@@ -36,6 +37,15 @@ class SharedKeysConfigEntry(ConfigEntry, frozen=True, gc=False):
         return is_chosen(
             datacenter, self.datacenters, all_branches=self.all_branches, is_branch=is_branch
         )
+
+    def reaches(self, datacenter: str, record: SharedPrefix, *, is_branch: bool) -> bool:
+        """Returns True if a datacenter gets the keys, whose record the primary has.
+
+        It gets them if the entry includes it. A former primary that has had the originals also gets them,
+        unless it has become a branch since. Otherwise it would go on accepting writes that reach nobody.
+        """
+        is_former_primary = not is_branch and datacenter in (record.former_primaries or ())
+        return is_former_primary or self.includes(datacenter, is_branch=is_branch)
 
     def omitted(self, full_members: Iterable[str]) -> list[str] | None:
         """Returns those of these datacenters that the entry does not include, sorted, or None."""

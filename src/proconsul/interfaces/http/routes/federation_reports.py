@@ -366,9 +366,10 @@ OPERATIONS = (
         description=(
             "Reports the current rates, errors and latency of calls in all datacenters. "
             "Each of the `Calls` has its `Source`, `Destination`, their datacenters and the "
-            "`Protocol`. `Rate`, `Errors`, `Rejected` (4xx) and `Bytes` are per second, averaged "
-            "over `WindowSeconds`. `Open` counts TCP connections, and `P50`, `P95` and `P99` are "
-            "milliseconds. `LocalReply` says why an API gateway has responded itself. `Measured` "
+            "`Protocol`. `Rate`, `Errors`, `Rejected` (4xx), `Forbidden` (403) and `Bytes` are "
+            "per second, averaged over `WindowSeconds`. `Open` counts TCP connections, and `P50`, "
+            "`P95` and `P99` are milliseconds. "
+            "`LocalReply` says why an API gateway has responded itself. `Measured` "
             "lists the callers that were read, and `Gaps` has a finding for all that is missing. "
             "The first request takes about three seconds."
         ),

@@ -3,11 +3,13 @@
 from typing import Any
 
 from proconsul.domain.catalog.types import NodeInfo
+from proconsul.domain.kv.sharing import KeySharing
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.interfaces.http import metrics_proxy, ui, ui_mesh
 from proconsul.interfaces.http.operation import (
     ABSENT,
     NOT_FOUND,
+    PRESENCE,
     ApiOperation,
     QueryParameter,
     ResponseStatus,
@@ -152,6 +154,29 @@ OPERATIONS = (
             ResponseStatus(504, "The backend did not respond in time."),
         ],
         example_query="query=up",
+    ),
+    ApiOperation(
+        id="overview.key_sharing",
+        route="GET /v1/internal/key-sharing",
+        handler=ui.key_sharing,
+        cost=Cost.POINT,
+        description=(
+            "Says what a write would do to [shared keys](../how-to/shared-data.md#share-keys): which "
+            "`Prefixes` it changes, and which datacenters it is `CopiedTo`. For a copy, `ReadOnly` "
+            "has the refusal. Consul lacks this route."
+        ),
+        needs=["key:read on the key"],
+        acl_note="With `recurse`, it needs `key:write` on the whole prefix.",
+        supports=Supports.DC,
+        parameters=[
+            QueryParameter("key", str, "The key, which need not exist"),
+            QueryParameter(
+                "recurse", PRESENCE, "Asks about deleting all keys that begin with `key`"
+            ),
+        ],
+        returns=KeySharing,
+        statuses=[ResponseStatus(501, "A server runs Consul or an older release.")],
+        example_query="key=prices/milk",
     ),
     ApiOperation(
         id="overview.console",
