@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser, Locator, expect
+from playwright.sync_api import Browser, Locator, Route, expect
 
 from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
@@ -165,8 +165,17 @@ def test_a_secondary_edits_every_kind_of_config_entry(
         console.press("Edit")
         shown = json.loads(console.page.get_by_role("textbox", name="Entry").input_value())
         console.submit("Save", Entry=json.dumps(shown | {"Meta": {"edited": kind}}))
+        if kind == "devices":  # No machine serves them.
+            console.submit("Save anyway")
         console.shows(f"Saved {kind} {name}")
         console.shows(f'"edited": "{kind}"')
+    console.visit("config-entries?kind=http-route&name=web")
+    console.press("Edit")
+    lower = {"kind": "http-route", "name": "web", "rules": ENTRIES["http-route"]["Rules"]}
+    console.submit("Save", Entry=json.dumps(lower | {"parents": [{"name": "egde"}]}))
+    console.shows('gets no calls from the gateway "egde"')
+    console.submit("Save anyway")
+    console.shows("Saved http-route web")
 
 
 @pytest.mark.parametrize(
@@ -192,6 +201,11 @@ def test_the_token_of_a_login_is_deleted_or_said_to_stay_valid(
         (token,) = secondary.get("/v1/acl/tokens", authmethod=method)
         with console.page.expect_event("load"):
             console.press("Try again")
+        if leave == "Sign out":
+            console.shows("You are not signed in")
+            console.page.goto(f"{url}/ui/?state=old&error=planted")
+            console.shows("This return from the provider is outdated")
+            expect(console.page.locator("body")).not_to_contain_text("planted")
     assert token["AccessorID"] not in str(secondary.get("/v1/acl/tokens"))
 
 
@@ -208,6 +222,11 @@ def test_a_removed_person_learns_that_her_session_has_ended_and_keeps_her_text(
         primary.put("/v1/operator/people/remove", name="ada")
         console.shows("Your session has ended")
         expect(console.page.locator(".menu a")).to_have_count(0)
+        console.press("Sign in again")
+        console.press("Use an auth method")
+        console.submit("Sign in", Auth="absent", JWT="x")
+        expect(console.page.get_by_role("alert")).to_contain_text('"absent" not found')
+        console.press("Cancel")
         console.press("Sign in again")
         expect(console.page.get_by_label("dc1/diary")).to_have_value("unsaved")
         with console.page.expect_event("load"):
@@ -241,10 +260,13 @@ def test_a_failing_row_opens_its_own_instances_with_the_whole_output(
     console: Console, primary: Api, secondary: Api
 ) -> None:
     output = "dial tcp 10.0.0.1:80: " + "and then " * 30 + "connection refused"
+    tags = [f"tag-{number}" for number in range(12)]
+    service = {"Service": "cart", "Tags": tags, "Meta": {"owner": "shop"}}
     for api, status in ((primary, "critical"), (secondary, "passing")):
         check = {"Name": "answers", "ServiceID": "cart", "Status": status, "Output": output}
+        check["Notes"] = "Ask the shop team"
         node = {"Node": status, "Address": "10.0.0.1"}
-        api.put("/v1/catalog/register", {**node, "Service": {"Service": "cart"}, "Check": check})
+        api.put("/v1/catalog/register", {**node, "Service": service, "Check": check})
     for place, state, node_name in (
         ("dc1", "1 of 1 critical", "critical"),
         ("", "1 of 2 critical", "critical"),
@@ -255,6 +277,9 @@ def test_a_failing_row_opens_its_own_instances_with_the_whole_output(
         console.follow("cart")
         expect(console.page.get_by_role("link", name=node_name, exact=True)).to_be_visible()
         expect(console.page.locator(".output")).to_have_text([output] * (node_name == "critical"))
+        expect(console.page.locator(".notes")).to_have_text("Ask the shop team")
+        expect(console.row(node_name).locator(".chip")).to_have_text([*tags, "owner=shop"])
+        expect(console.page.locator(".heading .chip")).to_have_count(len(tags))
 
 
 @pytest.mark.nightly
@@ -326,6 +351,115 @@ def test_typed_text_is_discarded_only_on_request_and_never_stored(
     refuses_reload()
     expect(page.get_by_label("Value")).to_have_value("precious")
     assert "precious" not in page.evaluate("JSON.stringify([localStorage, sessionStorage])")
+
+
+@pytest.mark.nightly
+def test_a_change_that_is_being_sent_cannot_be_discarded(console: Console, secondary: Api) -> None:
+    page = console.page
+    held: list[Route] = []
+    page.route("**/v1/kv/slow?*cas=*", lambda route: held.append(route))  # noqa: PLW0108 - Playwright marks its handlers
+    console.visit("keys")
+    console.press("New key")
+    console.fill(Key="slow", Value="1")
+    for outcome in "Created slow", "Saved slow":
+        with page.expect_request("**/v1/kv/slow?*cas=*"):
+            console.press("Save")
+        page.keyboard.press("Escape")
+        console.shows("Sending. This cannot be called back.")
+        expect(buttons(console, "Discard")).to_have_count(0)
+        expect(page.get_by_role("button", name="Cancel", disabled=False)).to_have_count(0)
+        held.pop().continue_()
+        console.shows(outcome)
+        expect(buttons(console, "Delete")).to_be_visible()
+        page.get_by_label("Value").fill(outcome)
+    assert secondary.kv_get("slow") == "Created slow"
+    console.press("Discard")
+
+
+@pytest.mark.nightly
+def test_shared_keys_say_where_they_are_deleted_and_their_copies_offer_no_change(
+    console: Console, primary: Api, secondary: Api
+) -> None:
+    primary.kv_put("menus/lunch/soup", "pea")
+    entry = {"Kind": "shared-keys", "Name": "menus", "Prefix": "menus/lunch/", "Datacenters": ["*"]}
+    primary.put("/v1/config", entry)
+    until(lambda: secondary.kv_get("menus/lunch/soup"), accept=bool)
+    console.visit("keys?key=menus/lunch/soup")
+    console.shows("read-only copy of those in dc1")
+    expect(console.page.get_by_label("Value")).not_to_be_editable()
+    for verb in "Save", "Delete", "Lock", "New key":
+        expect(buttons(console, verb)).to_have_count(0)
+    for address, verb in ("key=menus/lunch/soup", "Delete"), ("folder=menus/", "Delete folder"):
+        console.visit(f"keys?dc=dc1&{address}")
+        console.press(verb)
+        console.shows("this also deletes the copies in 1 other datacenter: dc2")
+        console.press("Cancel")
+
+
+@pytest.mark.nightly
+def test_the_token_in_use_loses_access_only_on_request(
+    browser: Browser, world: World, primary: Api
+) -> None:
+    policy = create(primary, "policy", Name="admins", Rules='acl = "write"')
+    role = create(primary, "role", Name="admins", Policies=[{"ID": policy["ID"]}])
+    links = {"Policies": [{"Name": "global-management"}], "Roles": [{"ID": role["ID"]}]}
+    token = create(primary, "token", **links)
+    with tab(browser, world.url(world.servers("dc1")[0]), token["SecretID"]) as console:
+        for address, held, question in (
+            ("tokens?accessor=self", "global-management", "takes global-management off the token"),
+            ("roles?q=admins", "admins", "takes admins off a role of the token"),
+        ):
+            console.visit(address)
+            console.press("Edit")
+            console.page.get_by_label(held, exact=True).first.uncheck()
+            console.submit("Save")
+            console.shows(question)
+            console.discard()
+        console.visit("policies?name=admins")
+        console.press("Edit")
+        console.submit("Save", Rules='acl = "read"')
+        console.shows("The token that you are using has this policy")
+        console.discard()
+    assert primary.get(f"/v1/acl/token/{token['AccessorID']}")["Policies"]
+    assert primary.get(f"/v1/acl/role/{role['ID']}")["Policies"]
+
+
+@pytest.mark.nightly
+def test_the_form_of_an_auth_method_follows_its_type_and_keeps_a_last_day(
+    console: Console, primary: Api, url: str
+) -> None:
+    page = console.page
+    console.visit("auth-methods?dc=dc1")
+    console.press("New auth method")
+    page.get_by_role("combobox", name="Type").select_option("oidc")
+    expect(page.locator("dialog .copyable code")).to_have_text(f"{url}/ui/")
+    expect(page.locator("[name=TokenLocality] option")).to_have_text(["All datacenters"])
+    example = json.loads(page.get_by_role("textbox", name="Configuration").input_value())
+    assert example["AllowedRedirectURIs"] == [f"{url}/ui/"]
+    console.fill(Configuration=json.dumps(Issuer().config()))
+    page.get_by_role("combobox", name="Type").select_option("jwt")
+    expect(page.locator("[name=TokenLocality]")).to_have_value("local")
+    console.submit("Save", Name="interns", **{"Tokens expire after": "2099-01-31"})
+    console.shows("Logins and tokens end2099-0")
+    stored = primary.get("/v1/acl/auth-method/interns")
+    assert "MaxTokenTTL" not in stored
+    assert datetime.fromisoformat(stored["MaxExpirationTime"]) == datetime(2099, 2, 1).astimezone()
+
+
+@pytest.mark.nightly
+def test_the_rules_of_an_intention_outlast_a_switch_of_its_action(console: Console) -> None:
+    rules = '[{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]'
+    console.visit("intentions")
+    console.press("New intention")
+    action = console.page.get_by_role("combobox", name="Action")
+    action.select_option("By HTTP request")
+    console.fill(Source="a", Destination="b", Permissions=rules)
+    action.select_option("Allow")
+    console.submit("Save")
+    console.shows("the rules for HTTP requests are dropped")
+    action.select_option("By HTTP request")
+    expect(console.page.get_by_role("textbox", name="Permissions")).to_have_value(rules)
+    console.discard()
 
 
 @pytest.mark.nightly

@@ -61,6 +61,15 @@ def test_the_totals_of_traffic_show_denials_and_failed_connections(console: Cons
         expect(_figure(console, label)).to_have_class("bad")
 
 
+def test_requests_that_an_http_rule_denies_have_failed(console: Console, mesh: Mesh) -> None:
+    rules = [{"Action": "allow", "HTTP": {"PathPrefix": "/never-called"}}]
+    mesh.configure("service-intentions", "api", Sources=[{"Name": "web", "Permissions": rules}])
+    console.visit("traffic")
+    expect(console.row("api")).to_contain_text(re.compile(r"(100|9\d(\.\d)?)% denied"))
+    expect(_figure(console, "Failed requests")).to_have_text(re.compile(r"(100|9\d(\.\d)?)%$"))
+    mesh.primary.delete("/v1/config/service-intentions/api")
+
+
 def test_the_headline_says_that_a_misspelt_source_is_not_registered(
     console: Console, mesh: Mesh
 ) -> None:

@@ -18,7 +18,7 @@ def test_durations_are_spelled_as_on_the_command_line(evaluate: Evaluate) -> Non
     import { parseDuration } from "./lib/input.js";
     const nowMs = new Date("2027-01-05T23:00").getTime();
     const result = input.map(([text, mayBeEndless]) =>
-      attempt(() => parseDuration(text, "TTL", { mayBeEndless, nowMs })));
+      attempt(() => parseDuration(text, "TTL", { mayBeEndless, startsNow: true, nowMs })));
     """
     valid = {"": None, "Never": None, "unlimited": None, " 30d ": "720h", "1h30m": "1h30m"}
     valid["2027-01-05"] = "3600s"
@@ -27,6 +27,38 @@ def test_durations_are_spelled_as_on_the_command_line(evaluate: Evaluate) -> Non
     results = evaluate(ATTEMPT + script, cases)
     assert results[: len(valid)] == list(valid.values())
     assert all(text.startswith('"TTL" takes a duration') for text in results[len(valid) :])
+
+
+def test_a_last_day_of_an_auth_method_is_a_time_and_never_a_duration(evaluate: Evaluate) -> None:
+    script = """
+    import { parseDuration } from "./lib/input.js";
+    import { chosenExpiry } from "./screens/auth-methods.js";
+    process.env.TZ = "Europe/Berlin";
+    const chosen = ([MaxTokenTTL, lastDay, MaxExpirationTime]) =>
+      attempt(() => chosenExpiry({ MaxTokenTTL, lastDay }, { MaxExpirationTime }, true));
+    const result = [attempt(() => parseDuration("2099-01-31", "TTL")), ...input.map(chosen)];
+    """
+    end = {"MaxExpirationTime": "2099-01-31T23:00:00.000Z"}
+    noon = "2020-01-31T12:00:00Z"
+    cases = {
+        ("8h", "2099-01-31", ""): {"MaxTokenTTL": "8h"} | end,
+        ("2099-01-31", "", ""): end,
+        ("", "2020-01-31", noon): {"MaxExpirationTime": noon},
+        ("", "", noon): {"MaxExpirationTime": "never"},
+        ("", "2020-01-31", ""): "The last day must be today or later, as YYYY-MM-DD.",
+        ("", "2099-02-30", ""): "The last day must be today or later, as YYYY-MM-DD.",
+    }
+    refusal = '"TTL" takes a duration such as 8h or 30d, or Never.'
+    assert evaluate(ATTEMPT + script, list(cases)) == [refusal, *cases.values()]
+
+
+def test_a_typed_entry_is_identified_in_any_spelling(evaluate: Evaluate) -> None:
+    script = """
+    import { identityOf } from "./screens/config-entries.js";
+    const result = input.map((entry) => Object.values(identityOf(entry)).join(" "));
+    """
+    entries = [{"kind": "a", "name": "b"}, {"KIND": "a", "NAME": "b"}, {"kind": "mesh"}]
+    assert evaluate(script, entries) == ["a b", "a b", "mesh mesh"]
 
 
 def test_a_binding_rule_names_what_its_variables_can_give(evaluate: Evaluate) -> None:

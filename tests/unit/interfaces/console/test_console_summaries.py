@@ -40,6 +40,13 @@ def test_totals_are_green_only_without_denials_and_failures(evaluate: Evaluate) 
             ["50%", "bad"],
         ),
         ([_call("http", Rejected=10)], "Failed requests", ["0%and 100% 4xx", "warn"]),
+        ([_call("http", Rejected=10, Forbidden=10)], "Failed requests", ["100%", "bad"]),
+        ([_call("http", Rejected=5, Forbidden=2)], "Failed requests", ["20%and 30% 4xx", "bad"]),
+        (
+            [_call("http", Rejected=1, Forbidden=1) | {"isAllowed": True}],
+            "Failed requests",
+            ["0%and 10% 4xx", "good"],
+        ),
         ([_call("http"), _call("tcp", Errors=10)], "Failed connections", ["100%", "bad"]),
         ([_call("tcp", denied=True)], "Failed connections", ["0%", "warn"]),
         ([_call("http"), {"isDenied": True}], "Denied calls", ["1of 2", "bad"]),

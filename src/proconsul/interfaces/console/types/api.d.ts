@@ -8,6 +8,7 @@ export interface ACLAuthMethod {
   MaxTokenTTL?: string;
   TokenLocality?: string;
   TokenNameFormat?: string;
+  MaxExpirationTime?: string;
   Config: Record<string, unknown> | null;
   CreateIndex: number;
   ModifyIndex: number;
@@ -757,6 +758,12 @@ export interface KVPair {
   ModifyIndex: number;
 }
 
+export interface KeySharing {
+  ReadOnly: string;
+  Prefixes: string[];
+  CopiedTo: string[];
+}
+
 export interface LeastRequestConfig {
   ChoiceCount?: number;
 }
@@ -905,6 +912,7 @@ export interface MeasuredCall {
   Rate: number;
   Errors: number;
   Rejected: number;
+  Forbidden: number;
   Open: number;
   Bytes: number;
   P50: number | null;

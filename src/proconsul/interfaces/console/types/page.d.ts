@@ -25,7 +25,7 @@ export interface Sample {
 /** Rates are per second, and percentiles are in milliseconds. docs/how-to/monitoring.md#see-the-traffic defines the figures. */
 export type Measures = Pick<
   MeasuredCall,
-  "Protocol" | "Rate" | "Errors" | "Rejected" | "Open" | "Bytes" | "P50" | "P95"
+  "Protocol" | "Rate" | "Errors" | "Rejected" | "Forbidden" | "Open" | "Bytes" | "P50" | "P95"
 >;
 
 /** A measured call from the agents or from Prometheus. Only Prometheus names a prepared query instead of its result. */
@@ -62,6 +62,8 @@ export interface Edge {
   role: string;
   isMeasured: boolean;
   isDenied: boolean;
+  /** True if the servers say that the intentions allow every request. */
+  isAllowed: boolean;
   isFailover: boolean;
   /** It is missing if the call is idle, or if its caller was not measured. */
   measures?: Measures;

@@ -22,6 +22,8 @@ export class ApiError extends Error {
     this.isAgentGone = [0, 502, 504].includes(status);
     this.isDenied = status === 403;
     this.isWithoutAcls = status === 401;
+    /** True if the request had the token of this tab, and that has expired or was deleted. */
+    this.isSessionOver = false;
   }
 }
 
@@ -100,6 +102,7 @@ export async function request(method, endpoint, query, { body, signal, token = s
     // An unknown token and a missing permission both get 403. A valid token can always read itself at home.
     if (endpoint === OWN_TOKEN && !query.dc) isTokenGone = Boolean(error);
     else if (error && !isTokenGone) await request("GET", OWN_TOKEN, { stale: 1 }, { signal }).catch(() => {});
+    if (error) error.isSessionOver = isTokenGone;
   }
   if (error) throw error;
   return { text, headers: response.headers };

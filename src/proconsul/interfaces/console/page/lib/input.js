@@ -16,22 +16,48 @@ export function unlessHint(text, hint) {
 /**
  * Converts the spellings of the command line, such as `30d` or a last day, to a duration of Go.
  * Returns undefined for an empty field, and for "never" if the empty field means that.
+ * A last day needs `startsNow`, since a duration that starts again with each login or renewal would outlive it.
  * @param {string} text
  * @param {string} label
  */
-export function parseDuration(text, label, { mayBeEndless = true, nowMs = Date.now() } = {}) {
+export function parseDuration(text, label, { mayBeEndless = true, startsNow = false, nowMs = Date.now() } = {}) {
   const typed = text.trim().toLowerCase();
   if (!typed || (mayBeEndless && ["never", "unlimited"].includes(typed))) return undefined;
   if (GO_DURATION.test(typed)) return typed;
   if (/^\d{1,5}d$/.test(typed)) return `${parseInt(typed) * 24}h`;
-  const day = new Date(`${typed}T00:00`);
+  const seconds = Math.round((endOfDayMs(typed) - nowMs) / 1000);
+  if (startsNow && seconds > 0) return `${seconds}s`;
+  const others = (startsNow ? ", or a future last day as YYYY-MM-DD" : "") + (mayBeEndless ? ", or Never" : "");
+  throw new Error(`"${label}" takes a duration such as 8h or 30d${others}.`);
+}
+
+/**
+ * Returns the end of a day in local time, or NaN unless the text is one as YYYY-MM-DD.
+ * @param {string} text
+ */
+export function endOfDayMs(text) {
+  const day = new Date(`${text}T00:00`);
   // Browsers turn 30 February into a day of March.
-  if (/^\d{4}-\d\d-\d\d$/.test(typed) && day.getDate() === Number(typed.slice(8))) {
-    const seconds = Math.round((day.setDate(day.getDate() + 1) - nowMs) / 1000);
-    if (seconds > 0) return `${seconds}s`;
-  }
-  const endless = mayBeEndless ? ", or Never" : "";
-  throw new Error(`"${label}" takes a duration such as 8h or 30d, or a future last day as YYYY-MM-DD${endless}.`);
+  const isDay = /^\d{4}-\d\d-\d\d$/.test(text) && day.getDate() === Number(text.slice(8));
+  return isDay ? day.setDate(day.getDate() + 1) : NaN;
+}
+
+/**
+ * Returns the local day as YYYY-MM-DD whose end, or whose last valid moment, a time is.
+ * @param {string} time RFC 3339
+ */
+export function lastDayOf(time) {
+  const last = new Date(Date.parse(time) - 1);
+  return new Date(last.getTime() - last.getTimezoneOffset() * 60_000).toISOString().slice(0, 10);
+}
+
+/**
+ * Returns a field of typed JSON. The API takes the names of fields in any case.
+ * @param {Record<string, any>} object
+ * @param {string} name
+ */
+export function fieldOf(object, name) {
+  return object[name] ?? Object.entries(object).find(([key]) => key.toLowerCase() === name.toLowerCase())?.[1];
 }
 
 /**

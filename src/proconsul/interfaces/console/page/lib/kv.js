@@ -1,9 +1,11 @@
 /** Reads and writes keys. Every write names the version that the user saw, so no other change is lost. */
 
 import { ApiError, path, request, send } from "./api.js";
+import { count, someNames } from "./format.js";
 import { parseBase64 } from "./input.js";
-import { watch } from "./live.js";
+import { poll, watch } from "./live.js";
 
+/** @import {KeySharing} from "../../types/api.js" */
 /** @import {KeyEntry} from "../../types/page.js" */
 /** @import {Feed} from "./live.js" */
 /** @typedef {"text" | "crlf" | "base64"} Encoding */
@@ -13,6 +15,36 @@ export function keyFeed(key, dc) {
   /** @param {string} text */
   const decode = (text) => JSON.parse(text.replace(/"Flags": ?(\d+)/, '"Flags":"$1"'))?.[0] ?? null;
   return watch(path`kv/${key}`, { dc }, { decode });
+}
+
+/**
+ * Follows where else a write would arrive, and whether the keys are a read-only copy.
+ * @param {string} key
+ * @param {string} dc
+ * @returns {Feed<KeySharing | null>}
+ */
+export function sharingFeed(key, dc, isFolder = false) {
+  const query = { dc, key, recurse: isFolder ? 1 : "", stale: 1 };
+  return poll("internal/key-sharing", query, { everyMs: 5000, retryMs: 30_000 });
+}
+
+/**
+ * Returns true once the servers have said that keys are no copy. If they cannot tell, the write itself decides.
+ * @param {Feed<KeySharing | null>} sharing
+ */
+export function isWritable({ value, error }) {
+  return value === undefined ? Boolean(error) : !value?.ReadOnly;
+}
+
+/**
+ * Says where else a deletion takes effect, or returns "".
+ * @param {Feed<KeySharing | null>} sharing
+ */
+export function copiesLost({ value, error }) {
+  if (error || !value) return "If keys are shared, their copies in other datacenters are deleted too.";
+  if (!value.CopiedTo.length) return "";
+  const places = `${count(value.CopiedTo.length, "other datacenter")}: ${someNames(value.CopiedTo)}`;
+  return `The keys under ${someNames(value.Prefixes)} are shared, so this also deletes the copies in ${places}.`;
 }
 
 /**

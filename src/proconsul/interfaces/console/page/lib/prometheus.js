@@ -15,8 +15,8 @@ const EVERY_MS = 10_000;
 /** These gateways forward calls that the caller's proxy has counted already. */
 const FORWARDERS = ["mesh-gateway", "terminating-gateway"];
 /** A smaller rate is the rounding error of a subtraction. */
-const RATE_MIN = 1e-6;
-const IDLE = { Rate: 0, Errors: 0, Rejected: 0, Open: 0, Bytes: 0, P50: null, P95: null };
+export const RATE_MIN = 1e-6;
+const IDLE = { Rate: 0, Errors: 0, Rejected: 0, Forbidden: 0, Open: 0, Bytes: 0, P50: null, P95: null };
 const LABELS = [
   "consul_source_service",
   "consul_source_datacenter",
@@ -30,15 +30,18 @@ const LABELS = [
  * @param {string} period
  */
 function query(period) {
-  const series = (/** @type {string} */ name) => `envoy_cluster_${name}{consul_destination_target!=""}`;
-  const rate = (/** @type {string} */ name) => `rate(${series(name)}[${period}])`;
+  const series = (/** @type {string} */ name, labels = "") =>
+    `envoy_cluster_${name}{consul_destination_target!=""${labels}}`;
+  const rate = (/** @type {string} */ name, labels = "") => `rate(${series(name, labels)}[${period}])`;
   /** @param {string} expression @param {string[]} more */
   const sum = (expression, ...more) => `sum by(${[...LABELS, ...more]})(${expression})`;
-  const withZones = (/** @type {string} */ name) => `${rate(name)} or ${rate(`zone_${name}`)}`;
+  const withZones = (/** @type {string} */ name, labels = "") =>
+    `${rate(name, labels)} or ${rate(`zone_${name}`, labels)}`;
   const buckets = sum(withZones("upstream_rq_time_bucket"), "le");
   const unserved = rate("upstream_cx_none_healthy");
   return Object.entries({
     responses: sum(withZones("upstream_rq_xx"), "envoy_response_code_class"),
+    Forbidden: `${sum(withZones("upstream_rq", ',envoy_response_code="403"'))}>0`,
     P50: `histogram_quantile(0.5,${buckets})>=0`,
     P95: `histogram_quantile(0.95,${buckets})>=0`,
     Rate: sum(`${rate("upstream_cx_total")}+${unserved}`),
@@ -114,7 +117,7 @@ function callsOf(cluster, kinds) {
     ...destinationOf(zone || (labels.consul_destination_target ?? ""), kinds),
     ...measuresOf(byZone.get(zone) ?? [], isHttp),
   }));
-  for (const figure of /** @type {const} */ (["Rate", "Errors", "Rejected"])) {
+  for (const figure of /** @type {const} */ (["Rate", "Errors", "Rejected", "Forbidden"])) {
     const rest = zones.reduce((rate, zone) => rate - zone[figure], requested[figure]);
     requested[figure] = rest < RATE_MIN ? 0 : rest;
   }
@@ -145,6 +148,7 @@ function measuresOf(samples, isHttp) {
     Rate: sum("responses"),
     Errors: sum("responses", "5"),
     Rejected: sum("responses", "4"),
+    Forbidden: sum("Forbidden"),
     P50: sum("P50") || null,
     P95: sum("P95") || null,
   };

@@ -71,7 +71,7 @@ export class ServiceGraph {
   /** @param {Vertex} from @param {Vertex} to */
   #edge(from, to, upstream = to.service) {
     const id = JSON.stringify([from.id, to.id]);
-    const flags = { isMeasured: this.#measured.has(from), isDenied: false, isFailover: false };
+    const flags = { isMeasured: this.#measured.has(from), isDenied: false, isAllowed: false, isFailover: false };
     const edge = this.#edges.get(id) ?? { id, from, to, upstream, role: "", ...flags };
     this.#edges.set(id, edge);
     return edge;
@@ -91,6 +91,7 @@ export class ServiceGraph {
         this.#arrivals.set(upstreamKey(from, Destination, Via === "query"), edge);
       edge.isFailover = target.Failover && (edge.isFailover || !edge.role);
       edge.isDenied = target.Decision === "deny";
+      edge.isAllowed = target.Decision === "allow";
       if (edge.role !== "used") edge.role = role;
     }
   }
@@ -124,6 +125,7 @@ export function combined(a, b) {
     Rate: a.Rate + b.Rate,
     Errors: a.Errors + b.Errors,
     Rejected: a.Rejected + b.Rejected,
+    Forbidden: a.Forbidden + b.Forbidden,
     Open: a.Open + b.Open,
     Bytes: a.Bytes + b.Bytes,
     P50: Math.max(a.P50 ?? 0, b.P50 ?? 0) || null,

@@ -1,6 +1,6 @@
 /** The dialog in which changes are entered and confirmed, and the message after a change. */
 
-import { ApiError, hasSessionEnded } from "../lib/api.js";
+import { ApiError } from "../lib/api.js";
 import { Doubt, forgetAcceptedDoubts } from "../lib/doubts.js";
 import { redraw } from "../lib/draw.js";
 import { html } from "../lib/html.js";
@@ -13,11 +13,13 @@ import { forgetUnsaved, markUnsaved } from "./unsaved.js";
 
 /** @import {View} from "../lib/html.js" */
 
+/** @typedef {Record<string, string | undefined>} Typed The fields that the user has changed, even if no longer shown. */
+
 /**
  * @typedef {object} Form
  * @property {string} title
- * @property {() => View} content
- * @property {(fields: Record<string, string>) => Promise<string>} submit Returns what was done, or throws.
+ * @property {(typed: Typed) => View} content
+ * @property {(fields: Record<string, string>, typed: Typed) => Promise<string>} submit Returns what was done, or throws.
  * @property {string} [verb] The label of the button. It is "Save" by default.
  * @property {string} [exit] The label of the button that closes it. It is "Cancel" by default, and "" omits it.
  * @property {string} [rights] The rules that `submit` needs.
@@ -30,12 +32,14 @@ import { forgetUnsaved, markUnsaved } from "./unsaved.js";
  * @property {Form} form
  * @property {number} number
  * @property {string} error
+ * @property {Typed} typed
  * @property {Doubt} [doubt]
- * @property {boolean} [isBusy]
+ * @property {boolean} [isBusy] The change is being sent. Closing would not stop it, so the dialog stays open.
  * @property {boolean} [isEdited]
  * @property {boolean} [isLeaving] The user is asked whether to discard the edits.
  */
 
+export const SENDING = "Sending. This cannot be called back.";
 const UNSAVED_NAME = "The open dialog";
 
 /** @type {State | undefined} */
@@ -50,7 +54,7 @@ export function openDialog(form) {
   opened += 1;
   forgetAcceptedDoubts();
   forgetUnsaved(UNSAVED_NAME);
-  current = { form, number: opened, error: "" };
+  current = { form, number: opened, error: "", typed: {} };
   redraw();
 }
 
@@ -65,14 +69,14 @@ export function openResult(title, content) {
 
 /**
  * @param {string} thing
- * @param {string} consequence
+ * @param {string | (() => string)} consequence A function keeps it current while the dialog is open.
  * @param {string} rights
  * @param {() => Promise<unknown>} remove It may return a list of remarks.
  */
 export function confirmDeletion(thing, consequence, rights, remove) {
   openDialog({
     title: `Delete ${thing}?`,
-    content: () => html`<p>${consequence}</p>`,
+    content: () => html`<p>${typeof consequence === "string" ? consequence : consequence()}</p>`,
     verb: "Delete",
     destroys: true,
     rights,
@@ -96,7 +100,7 @@ export function announce(text) {
  * @param {string} [rights]
  */
 export function explained(error, rights) {
-  if (error instanceof ApiError && error.isDenied && hasSessionEnded()) {
+  if (error instanceof ApiError && error.isSessionOver) {
     return "Your session has ended, so nothing was changed. Copy what you have typed, and sign in again.";
   }
   if (error instanceof ApiError && error.isDenied && rights) return `${error.message}. This needs ${rights}.`;
@@ -150,7 +154,7 @@ function dialog(state) {
     if (state.isBusy) return;
     Object.assign(state, { isBusy: true, isLeaving: false, error: "", doubt: undefined });
     try {
-      const outcome = await form.submit(fields);
+      const outcome = await form.submit(fields, state.typed);
       if (outcome) announce(outcome);
       if (current === state) close();
     } catch (error) {
@@ -161,7 +165,9 @@ function dialog(state) {
     redraw();
   }
 
-  function edit() {
+  /** @param {{target: HTMLInputElement}} event */
+  function edit({ target }) {
+    state.typed[target.name] = target.value;
     if (form.destroys || form.isDisposable) return;
     Object.assign(state, { isEdited: true, isLeaving: false });
     markUnsaved(UNSAVED_NAME);
@@ -170,25 +176,28 @@ function dialog(state) {
   /** @param {Event} [event] */
   function leave(event) {
     event?.preventDefault();
+    if (state.isBusy) return;
     if (state.isEdited) state.isLeaving = true;
     else close();
   }
 
   const question = html`
     <div class="tools">
-      ${button("Keep editing", () => (state.isLeaving = false))}${button("Discard", close, "danger")}
+      ${button("Keep editing", () => (state.isLeaving = false))}${button("Discard", () => state.isBusy || close(), "danger")}
     </div>`;
+  const exit = html`<button type="button" disabled=${state.isBusy} onclick=${leave}>${form.exit ?? "Cancel"}</button>`;
   // The browser closes the dialog at a second Escape in any case. The next drawing opens it again.
   return html`
     <dialog key=${state.number} aria-labelledby="dialog-title" oncancel=${leave} onclose=${redraw}>
       <form onsubmit=${submit} oninput=${edit}>
         <h2 id="dialog-title">${form.title}</h2>
-        ${form.content()}
+        ${form.content(state.typed)}
         ${state.error && notice("bad", prose(state.error))}
         ${state.doubt && doubtNotice(state.doubt, form.verb)}
         ${state.isLeaving && notice("warn", "Discard what you have typed?", question)}
         <footer class="tools">
-          ${form.exit !== "" && button(form.exit ?? "Cancel", leave)}
+          ${state.isBusy && html`<span class="muted" role="status">${SENDING}</span>`}
+          ${form.exit !== "" && exit}
           <button class=${form.destroys ? "danger" : "primary"} aria-disabled=${state.isBusy}>
             ${form.verb ?? "Save"}
           </button>

@@ -85,11 +85,14 @@ export function facts(entries) {
   return html`<dl class="facts">${given.map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>`;
 }
 
-/** @param {string[] | null | undefined} names */
-export function chips(names, shownMax = 8) {
+/**
+ * Shows all names. The cell of a table may set a limit, and its tooltip then has the rest.
+ * @param {string[] | null | undefined} names
+ */
+export function chips(names, shownMax = Infinity) {
   if (!names?.length) return "";
   return html`
-    <span class="chips">
+    <span class="chips" title=${names.join(", ")}>
       ${names.slice(0, shownMax).map((name) => html`<span class="chip">${name}</span>`)}
       ${names.length > shownMax && html`<span class="muted">+${names.length - shownMax}</span>`}
     </span>`;

@@ -16,6 +16,12 @@ import { hasUnsaved, reloadAndDiscard, unsavedNotice } from "./unsaved.js";
 const LOGIN_ITEM = "proconsul.login";
 /** Set while this tab is at the identity provider. It has the nonce, without which the code is useless. */
 const PENDING_ITEM = "proconsul.sign-in";
+const OUTDATED = "This return from the provider is outdated, or belongs to another tab, so it has signed nobody in.";
+
+/** Returns the address to which the provider sends people back. */
+export function redirectAddress() {
+  return location.origin + location.pathname;
+}
 
 /** Asks for a token if ACLs are enabled and this tab has not asked before. */
 export function askForTokenOnce() {
@@ -79,7 +85,7 @@ function askForProvider(error) {
 /** @param {string} AuthMethod It may be "" if only one has the type oidc. */
 async function leaveForProvider(AuthMethod) {
   const ClientNonce = crypto.getRandomValues(new Uint32Array(8)).join("-");
-  const body = JSON.stringify({ AuthMethod, ClientNonce, RedirectURI: location.origin + location.pathname });
+  const body = JSON.stringify({ AuthMethod, ClientNonce, RedirectURI: redirectAddress() });
   const { text } = await request("POST", "acl/oidc/auth-url", {}, { body, token: "" });
   const url = new URL(JSON.parse(text).AuthURL);
   if (!/^https?:$/.test(url.protocol)) throw new Error("The provider's address is not an HTTP URL.");
@@ -88,15 +94,15 @@ async function leaveForProvider(AuthMethod) {
   location.assign(url);
 }
 
-/** Gets the token if the provider has sent this tab back. A link with a stranger's code does nothing. */
+/** Gets the token if the provider has sent this tab back. A stranger's code is not used, nor is his text shown. */
 export async function finishSignIn() {
   const returned = new URLSearchParams(location.search);
-  if (!returned.has("state")) return;
+  if (!["state", "code", "error"].some((name) => returned.has(name))) return;
   const { screen = "", ...pending } = JSON.parse(sessionStorage.getItem(PENDING_ITEM) ?? "{}");
   history.replaceState(null, "", location.pathname + screen);
-  if (returned.get("state") !== pending.State) return;
-  sessionStorage.removeItem(PENDING_ITEM);
   try {
+    if (!pending.State || returned.get("state") !== pending.State) throw new Error(OUTDATED);
+    sessionStorage.removeItem(PENDING_ITEM);
     const Code = returned.get("code");
     if (!Code) {
       const reason = [returned.get("error"), returned.get("error_description")].filter(Boolean).join(": ");
@@ -106,6 +112,7 @@ export async function finishSignIn() {
     const { text } = await request("POST", "acl/oidc/callback", {}, { body, token: "" });
     await switchTo(JSON.parse(text).SecretID, true);
   } catch (error) {
+    storeToken(storedToken() ?? ""); // Otherwise the first question for a token would replace the reason.
     askForProvider(error);
   }
 }
@@ -166,7 +173,7 @@ async function logOut() {
   try {
     await request("POST", "acl/logout", {}, { signal: AbortSignal.timeout(10_000) });
   } catch (error) {
-    if (!hasSessionEnded()) throw error;
+    if (!(error instanceof ApiError && error.isSessionOver)) throw error;
   }
 }
 

@@ -1,5 +1,6 @@
 /** The pages for a read without a current answer: loading, empty, missing, refused, signed out, unreachable. */
 
+import { storedToken } from "../lib/api.js";
 import { relative, someNames } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { link, parameter } from "../lib/route.js";
@@ -49,6 +50,7 @@ export function answered(feed, rights, show) {
     return statePage("lock", "ACLs are disabled", text);
   }
   if (error.isDenied) {
+    if (!storedToken()) return signedOut(rights);
     const text = `It needs ${rights}. The agent says: ${error.message}`;
     return statePage("lock", "Your token may not read this", text, button("Use another token", askForToken));
   }
@@ -92,6 +94,7 @@ function diagnosis({ query: { dc } }, error) {
  */
 export function empty(things, advice, rights) {
   if (hidesNothing(rights)) return statePage("search", `No ${things}`, advice);
+  if (storedToken() === "") return signedOut(rights);
   const text = `There are none, or your token lacks ${rights}.`;
   return statePage("lock", `No ${things} that your token may read`, text, button("Use another token", askForToken));
 }
@@ -103,7 +106,8 @@ export function empty(things, advice, rights) {
  * @param {{dc?: string, rights?: string}} options `rights` are the rules without which the API hides the item.
  */
 export function missing(thing, name, { dc, rights } = {}) {
-  const doubt = rights && !hidesNothing(rights) && prose(`, or your token lacks ${rights}`);
+  const lack = storedToken() ? `your token lacks ${rights}` : "you have to sign in to see it";
+  const doubt = rights && !hidesNothing(rights) && prose(`, or ${lack}`);
   return html`
     <div class="state">
       ${icon("search")}<h2>No such ${thing}</h2><p>${name} does not exist${dc && ` in ${dc}`}${doubt}.</p>
@@ -124,6 +128,12 @@ export function chosenRow(rows, name = parameter("name"), byDefault = rows[0]) {
 export function sessionEnded() {
   const text = "Your token has expired, or it was deleted.";
   return statePage("lock", "Your session has ended", text, button("Sign in again", askForToken, "primary"));
+}
+
+/** The page for a tab without a token, if the anonymous one does not suffice. @param {string} rights */
+function signedOut(rights) {
+  const text = `Sign in to see this. It needs ${rights}.`;
+  return statePage("lock", "You are not signed in", text, button("Sign in to continue", askForToken, "primary"));
 }
 
 /** @param {string} rights */

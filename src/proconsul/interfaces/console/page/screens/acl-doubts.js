@@ -1,15 +1,18 @@
-/** Asks before an ACL object is saved that the API accepts, but that would grant nothing. */
+/** Asks before a change of ACLs that the API accepts, but that would grant nothing, or reduce the user's own access. */
 
-import { request, send } from "../lib/api.js";
+import { path, request, send } from "../lib/api.js";
 import { askFirst } from "../lib/doubts.js";
 import { sentence, someNames } from "../lib/format.js";
 import { MENU_SITES_MAX } from "../parts/controls.js";
 import { primary } from "../parts/permissions.js";
 import { agentFeed } from "../parts/reads.js";
+import { lostGrants } from "./grants.js";
 
-/** @import {ACLBindingRule, ACLLink} from "../../types/api.js" */
+/** @import {ACLBindingRule, ACLLink, ACLRole, ACLToken} from "../../types/api.js" */
+/** @import {Grants} from "../../types/page.js" */
 
 const TIMEOUT_MS = 5000;
+const LOCKOUT = "You may be unable to undo this.";
 
 /** Throws if the rules are invalid, and asks first if some have no effect. @param {string} rules */
 export async function checkRules(rules) {
@@ -82,4 +85,56 @@ async function methodsThatName(kind, name, dc) {
   const rules = JSON.parse(text);
   const naming = rules.filter(({ BindType, BindName }) => BindType === kind && canBind(BindName, name));
   return [...new Set(naming.map(({ AuthMethod }) => `${AuthMethod} in ${dc}`))];
+}
+
+/** @returns {Promise<ACLToken>} */
+function ownToken() {
+  return send("GET", "acl/token/self", { stale: 1 });
+}
+
+/**
+ * Returns true if the token of this tab is that token, or has that role or policy, also through a role.
+ * @param {"token" | "role" | "policy"} kind
+ * @param {string} id
+ */
+async function isInUse(kind, id) {
+  const { AccessorID, Roles, Policies } = await ownToken();
+  const isNamed = (/** @type {ACLLink[] | null | undefined} */ links) => Boolean(links?.some(({ ID }) => ID === id));
+  if (kind !== "policy") return kind === "token" ? AccessorID === id : isNamed(Roles);
+  /** @type {(ACLRole | null)[]} */
+  const roles = await Promise.all((Roles ?? []).map(({ ID }) => send("GET", path`acl/role/${ID}`, { stale: 1 })));
+  return isNamed(Policies) || roles.some((role) => isNamed(role?.Policies));
+}
+
+/**
+ * Asks first if the token of this tab, or one of its roles, loses something.
+ * @param {"token" | "role"} kind
+ * @param {string} id
+ * @param {Grants} before
+ * @param {Parameters<typeof lostGrants>[1]} after
+ */
+export async function checkOwnGrants(kind, id, before, after) {
+  const lost = someNames(lostGrants(before, after));
+  if (!lost || !(await isInUse(kind, id))) return;
+  askFirst(`This takes ${lost} off ${kind === "role" ? "a role of " : ""}the token that you are using. ${LOCKOUT}`);
+}
+
+/**
+ * Asks first if the token of this tab has a role or policy that is changed or deleted.
+ * @param {"role" | "policy"} kind
+ * @param {string} id
+ */
+export async function checkOwnLink(kind, id) {
+  if (await isInUse(kind, id)) askFirst(`The token that you are using has this ${kind}. ${LOCKOUT}`);
+}
+
+/**
+ * Asks first if the token of this tab would be deleted with an auth method.
+ * @param {string} method
+ * @param {string} dc
+ */
+export async function checkOwnLogin(method, dc) {
+  const { AuthMethod, Local } = await ownToken();
+  if (AuthMethod !== method || dc !== (Local ? agentFeed().value?.Datacenter : primary())) return;
+  askFirst(`The token that you are using is from ${method}, so this signs you out. ${LOCKOUT}`);
 }

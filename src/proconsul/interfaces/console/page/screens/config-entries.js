@@ -4,7 +4,7 @@ import { path, send } from "../lib/api.js";
 import { askFirst, contentOf, indexIfUnchanged } from "../lib/doubts.js";
 import { number, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
-import { parseJson } from "../lib/input.js";
+import { fieldOf, parseJson } from "../lib/input.js";
 import { poll, watch } from "../lib/live.js";
 import { choose, linkWith, parameter } from "../lib/route.js";
 import { button, codeField, searchBox, searched, switcher } from "../parts/controls.js";
@@ -23,6 +23,12 @@ const CHANGED = "Somebody else has just changed this entry, so nothing was writt
 const COUNTING = { everyMs: 30_000, retryMs: 30_000, decode: (/** @type {string} */ text) => JSON.parse(text).length };
 const READ = "`service:read`";
 const WRITE = '`service:write` for a service, `intentions:write` for intentions, and otherwise `operator = "write"`';
+
+/** @type {Record<string, string>} What a deletion does, for the kinds that proxies do not simply follow. */
+const CONSEQUENCES = {
+  "exported-services": "Peers lose all services of this datacenter.",
+  "shared-keys": "No key is deleted. The copies become local keys, and get no more changes.",
+};
 
 /** @type {Record<string, object>} The kinds, each with the fields with which a new entry begins. */
 const KINDS = {
@@ -159,6 +165,15 @@ function entryText(entry) {
   return JSON.stringify({ ...entry, CreateIndex: undefined, ModifyIndex: undefined }, null, 2);
 }
 
+/**
+ * Returns the kind and the name of a typed entry. A kind with only one entry needs no name.
+ * @param {Record<string, unknown>} typed
+ */
+export function identityOf(typed) {
+  const kind = fieldOf(typed, "Kind");
+  return { kind, name: fieldOf(typed, "Name") || fieldOf(KINDS[kind] ?? {}, "Name") };
+}
+
 /** @param {ConfigEntry} entry */
 function edit(entry) {
   openDialog({
@@ -167,15 +182,14 @@ function edit(entry) {
     rights: WRITE,
     async submit({ text }) {
       const changed = parseJson(text, "Entry");
-      const isSame = entry.ModifyIndex && changed.Kind === entry.Kind && changed.Name === entry.Name;
+      const { kind, name } = identityOf(changed);
+      const isSame = entry.ModifyIndex && kind === entry.Kind && name === entry.Name;
       if (entry.ModifyIndex && !isSame) askFirst(`This creates another entry, and leaves ${entry.Name} as it is.`);
       const remarks = await reviewed({ Op: "upsert", Entry: changed });
       const cas = isSame ? await storedIndex(entry) : 0;
       if (!(await send("PUT", "config", { cas }, changed))) {
         throw new Error(isSame ? CHANGED : "This entry exists already.");
       }
-      // The API also takes the names of fields in lower case.
-      const [kind, name] = [changed.Kind ?? changed.kind, changed.Name ?? changed.name];
       choose({ kind, name });
       const saved = `Saved ${kind} ${name}.`;
       // They say which calls have opened, and must not fade before they are read.
@@ -187,9 +201,7 @@ function edit(entry) {
 
 /** @param {ConfigEntry} entry */
 function remove(entry) {
-  const consequence = isLocal(entry)
-    ? "Peers lose all services of this datacenter."
-    : "Proxies in all datacenters follow at once.";
+  const consequence = CONSEQUENCES[entry.Kind] ?? "Proxies in all datacenters follow at once.";
   confirmDeletion(`${entry.Kind} ${entry.Name}`, consequence, WRITE, async () => {
     const remarks = await reviewed({ Op: "delete", Entry: { Kind: entry.Kind, Name: entry.Name } });
     const cas = await storedIndex(entry);

@@ -24,6 +24,21 @@ export function grantNames({ Policies, Roles, ServiceIdentities, NodeIdentities,
   ];
 }
 
+/**
+ * Returns the names of the grants that a result of `chosenGrants` lacks.
+ * @param {Grants} before
+ * @param {Partial<ReturnType<typeof chosenGrants>>} after
+ */
+export function lostGrants(before, { Policies = [], Roles = [], ...identities }) {
+  const isDropped = (/** @type {ACLLink} */ link) => ![...Policies, ...Roles].some(({ ID }) => ID === link.ID);
+  const kept = grantNames({
+    ServiceIdentities: identities.ServiceIdentities,
+    TemplatedPolicies: identities.TemplatedPolicies,
+  });
+  const links = { Policies: before.Policies?.filter(isDropped), Roles: before.Roles?.filter(isDropped) };
+  return grantNames({ ...before, ...links, NodeIdentities: [] }).filter((name) => !kept.includes(name));
+}
+
 /** @param {ACLTemplatedPolicy} policy */
 function templateText({ TemplateName, TemplateVariables }) {
   return TemplateVariables?.Name ? `${TemplateName}:${TemplateVariables.Name}` : TemplateName;

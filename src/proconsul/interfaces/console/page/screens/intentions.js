@@ -1,6 +1,7 @@
 /** Intentions: which service may call which. They apply in all datacenters, unless they name some. */
 
 import { path, send, unchangedIndex, update } from "../lib/api.js";
+import { askFirst } from "../lib/doubts.js";
 import { count, someNames, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { parseJson } from "../lib/input.js";
@@ -23,6 +24,12 @@ const READ = "`intentions:read` for the destination";
 const WRITE = "`intentions:write` for the destination";
 const EXACT = "connect/intentions/exact";
 const EXISTS = "This intention exists already.";
+/** @type {[string, string][]} */
+const ACTIONS = [
+  ["allow", "Allow"],
+  ["deny", "Deny"],
+  ["", "By HTTP request"],
+];
 const EXAMPLE_PERMISSIONS = [{ Action: "allow", HTTP: { PathPrefix: "/", Methods: ["GET"] } }];
 
 export function intentions() {
@@ -126,7 +133,7 @@ function remove(intention) {
  * @param {Partial<Intention>} intention
  */
 export function editIntention(intention) {
-  let action = intention.Permissions ? "" : (intention.Action ?? "allow");
+  const stored = intention.Permissions ? "" : (intention.Action ?? "allow");
   const permissions = JSON.stringify(intention.Permissions ?? EXAMPLE_PERMISSIONS, null, 2);
   const side = (/** @type {string} */ other) => ({ required: true, hint: `web, *, dc:SITE/web, ${other}` });
   // An intention that names a site has no ID, so its sides identify it.
@@ -135,26 +142,18 @@ export function editIntention(intention) {
   openDialog({
     title: intention.ModifyIndex ? "Edit the intention" : "New intention",
     rights: WRITE,
-    content: () => html`
+    content: ({ Action: action = stored, Permissions: rules = permissions }) => html`
       ${hasFixedSides && html`<p>${sides.SourceName} → ${sides.DestinationName}</p>`}
       ${!hasFixedSides && textField("Source", "SourceName", sides.SourceName, side("branches:web"))}
       ${!hasFixedSides && textField("Destination", "DestinationName", sides.DestinationName, side("group:NAME/web"))}
-      <div onchange=${(/** @type {{target: HTMLSelectElement}} */ event) => (action = event.target.value)}>
-        ${selectField(
-          "Action",
-          "Action",
-          [
-            ["allow", "Allow"],
-            ["deny", "Deny"],
-            ["", "By HTTP request"],
-          ],
-          action,
-        )}
-      </div>
-      ${!action && codeField("Permissions, as JSON", "Permissions", permissions, 8)}
+      ${selectField("Action", "Action", ACTIONS, action)}
+      ${!action && codeField("Permissions, as JSON", "Permissions", rules, 8)}
       ${action !== "allow" && html`<p>${SPARED}</p>`}
       ${textField("Description", "Description", intention.Description)}`,
-    async submit(fields) {
+    async submit(fields, typed) {
+      if (fields.Action && (intention.Permissions || typed.Permissions)) {
+        askFirst(`The action ${fields.Action} applies to every request, so the rules for HTTP requests are dropped.`);
+      }
       const changed = {
         ...sides,
         ...fields,

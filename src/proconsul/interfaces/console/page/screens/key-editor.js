@@ -1,12 +1,23 @@
 /** One key: its value, its lock, and how it differs from a draft or from another datacenter. */
 
 import { path, send } from "../lib/api.js";
+import { sentence, someNames } from "../lib/format.js";
 import { html } from "../lib/html.js";
-import { absent, changeLock, deleteKey, editable, keyFeed, writeKey } from "../lib/kv.js";
+import {
+  absent,
+  changeLock,
+  copiesLost,
+  deleteKey,
+  editable,
+  isWritable,
+  keyFeed,
+  sharingFeed,
+  writeKey,
+} from "../lib/kv.js";
 import { refresh } from "../lib/live.js";
 import { link, parameter } from "../lib/route.js";
 import { button, datacenterNames, picker } from "../parts/controls.js";
-import { announce, confirmDeletion, explained, openDialog } from "../parts/dialog.js";
+import { announce, confirmDeletion, explained, openDialog, SENDING } from "../parts/dialog.js";
 import { difference } from "../parts/difference.js";
 import { anchor, card, notice, prose } from "../parts/layout.js";
 import { may, mayAny } from "../parts/permissions.js";
@@ -14,6 +25,7 @@ import { answered, missing } from "../parts/states.js";
 import { forgetUnsaved, markUnsaved } from "../parts/unsaved.js";
 import { createSession, sessionFields } from "./sessions.js";
 
+/** @import {KeySharing} from "../../types/api.js" */
 /** @import {KeyEntry} from "../../types/page.js" */
 /** @import {Encoding} from "../lib/kv.js" */
 /** @typedef {{base: KeyEntry, text: string, encoding: Encoding, error: string, isSaving: boolean}} Draft */
@@ -25,16 +37,26 @@ const drafts = new Map();
 
 /** @param {string} key @param {string} dc */
 export function keyEditor(key, dc) {
+  const sharing = sharingFeed(key, dc);
   return answered(keyFeed(key, dc), "`key:read`", (found) => {
     const draft = drafts.get(`${dc}/${key}`);
     if (!found && !draft) return missing("key", key, { dc });
     const entry = found ?? absent(key);
+    const mayWrite = isWritable(sharing) && may("key:write", key, dc);
     return [
+      sharingNotice(sharing.value),
       draft && !draft.isSaving && draft.base.ModifyIndex !== entry.ModifyIndex && conflict(draft, entry),
-      card(key, editor(entry, dc), found && may("key:write", key, dc) && actions(entry, dc)),
+      card(key, editor(entry, dc, Boolean(mayWrite)), found && mayWrite && actions(entry, dc)),
       comparison(entry, dc, draft),
     ];
   });
+}
+
+/** @param {KeySharing | null | undefined} sharing */
+export function sharingNotice(sharing) {
+  if (sharing?.ReadOnly) return notice("unknown", sentence(sharing.ReadOnly));
+  if (!sharing?.CopiedTo.length) return "";
+  return notice("unknown", `Shared: changes also reach ${someNames(sharing.CopiedTo)}`);
 }
 
 /** @param {Draft} draft @param {KeyEntry} entry */
@@ -49,8 +71,8 @@ function conflict(draft, entry) {
   );
 }
 
-/** @param {KeyEntry} entry @param {string} dc */
-function editor(entry, dc) {
+/** @param {KeyEntry} entry @param {string} dc @param {boolean} mayWrite */
+function editor(entry, dc, mayWrite) {
   const id = `${dc}/${entry.Key}`;
   const draft = drafts.get(id) ?? { base: entry, ...editable(entry.Value), error: "", isSaving: false };
   /** @param {{target: HTMLTextAreaElement}} event */
@@ -58,7 +80,7 @@ function editor(entry, dc) {
     drafts.set(id, Object.assign(draft, { text: event.target.value }));
     markUnsaved(id, draft.text);
   }
-  const mayWrite = may("key:write", entry.Key, dc);
+  const discard = () => draft.isSaving || dropDraft(id);
   const holder = entry.Session && anchor(link("sessions", { dc, q: entry.Session }), entry.Session.slice(0, 8));
   const saveButton = html`
     <button class="primary" disabled=${!drafts.has(id) || draft.isSaving} onclick=${() => save(draft, dc)}>Save</button>`;
@@ -73,7 +95,7 @@ function editor(entry, dc) {
           Index ${entry.ModifyIndex} · Flags ${entry.Flags}${holder && [" · Locked by session ", holder]}
         </p>
         <div class="tools">
-          ${drafts.has(id) && button("Discard", () => dropDraft(id))}
+          ${draft.isSaving ? html`<span class="muted" role="status">${SENDING}</span>` : drafts.has(id) && button("Discard", discard)}
           ${mayWrite && saveButton}
         </div>
       </div>
@@ -118,7 +140,8 @@ function comparison(entry, dc, draft) {
 
 /** @param {KeyEntry} entry @param {string} dc */
 function actions(entry, dc) {
-  const remove = () => confirmDeletion(entry.Key, `Its value in ${dc} is lost.`, WRITE, () => deleteKey(entry, dc));
+  const consequence = () => `Its value in ${dc} is lost. ${copiesLost(sharingFeed(entry.Key, dc))}`;
+  const remove = () => confirmDeletion(entry.Key, consequence, WRITE, () => deleteKey(entry, dc));
   return [
     entry.Session
       ? button("Unlock", () => unlock(entry, dc))

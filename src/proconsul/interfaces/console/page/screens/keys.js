@@ -3,7 +3,7 @@
 import { path } from "../lib/api.js";
 import { count, someNames } from "../lib/format.js";
 import { html } from "../lib/html.js";
-import { absent, deleteFolder, writeKey } from "../lib/kv.js";
+import { absent, copiesLost, deleteFolder, isWritable, sharingFeed, writeKey } from "../lib/kv.js";
 import { watch } from "../lib/live.js";
 import { choose, link, parameter } from "../lib/route.js";
 import {
@@ -22,7 +22,7 @@ import { anchor, heading } from "../parts/layout.js";
 import { may, mayAny } from "../parts/permissions.js";
 import { answered, empty, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
-import { keyEditor } from "./key-editor.js";
+import { keyEditor, sharingNotice } from "./key-editor.js";
 
 /** @import {Feed} from "../lib/live.js" */
 
@@ -35,16 +35,21 @@ const ENCODINGS = [
 export function keys() {
   const [dc, key] = [chosenDatacenter(), parameter("key")];
   const folder = key ? key.slice(0, key.lastIndexOf("/") + 1) : parameter("folder");
-  const create = mayAny("key:write", dc) && button("New key", () => createKey(folder, dc), "primary");
+  const sharing = folder && sharingFeed(folder, dc);
+  const create =
+    (!sharing || isWritable(sharing)) &&
+    mayAny("key:write", dc) &&
+    button("New key", () => createKey(folder, dc), "primary");
   const isDeletable = !key && folder.endsWith("/") && folderFeed(folder, dc).value && may("key:write", folder, dc);
-  const remove = isDeletable && button("Delete folder", () => removeFolder(folder, dc));
+  const remove =
+    isDeletable && isWritable(sharingFeed(folder, dc, true)) && button("Delete folder", () => removeFolder(folder, dc));
   const invitation = statePage("file", "Choose a key", "You can see its value, and compare it between datacenters.");
   return html`
     ${heading("Keys", breadcrumbs(folder, dc), [datacenterPicker(), remove, create])}
     <div class="with-index">
       <section class="card"><header>${searchBox("Search this folder")}</header>${listing(folder, dc)}</section>
       <div class="stack">
-        ${key ? keyEditor(key, dc) : invitation}
+        ${key ? keyEditor(key, dc) : [sharing && sharingNotice(sharing.value), invitation]}
       </div>
     </div>`;
 }
@@ -88,7 +93,8 @@ function entryLink(name, folder, dc) {
 /** @param {string} folder @param {string} dc */
 function removeFolder(folder, dc) {
   const consequence = (/** @type {string[] | null} */ names) =>
-    html`<p>This deletes ${count(names?.length ?? 0, "key")} in ${dc}: ${someNames(names ?? [])}</p>`;
+    html`<p>This deletes ${count(names?.length ?? 0, "key")} in ${dc}: ${someNames(names ?? [])}</p>
+      <p>${copiesLost(sharingFeed(folder, dc, true))}</p>`;
   openDialog({
     title: `Delete the folder ${folder}?`,
     verb: "Delete",
@@ -107,8 +113,9 @@ function removeFolder(folder, dc) {
 function createKey(folder, dc) {
   openDialog({
     title: `New key in ${dc}`,
-    content: () => [
+    content: ({ key = folder }) => [
       textField("Key", "key", folder, { required: true }),
+      key.includes("/") && sharingNotice(sharingFeed(key.slice(0, key.lastIndexOf("/") + 1), dc).value),
       codeField("Value", "value"),
       selectField("Encoding", "encoding", ENCODINGS),
     ],

@@ -1,8 +1,9 @@
 /** Invites and revokes machines, as `federation invite` and `machines revoke` do. */
 
 import { ApiError, send } from "../lib/api.js";
+import { askFirst } from "../lib/doubts.js";
 import { redraw } from "../lib/draw.js";
-import { count, date } from "../lib/format.js";
+import { count, date, someNames } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { parseDuration } from "../lib/input.js";
 import { chosenDatacenter, datacenterNames, selectField, textField } from "../parts/controls.js";
@@ -61,7 +62,7 @@ export function invite() {
         Roles: listed(fields.Roles),
         Services: listed(fields.Services),
         DeviceNetworks: fields.Devices.trim() ? listed(fields.Devices) : undefined,
-        TTL: parseDuration(fields.TTL, "Valid for", { mayBeEndless: false }),
+        TTL: parseDuration(fields.TTL, "Valid for", { mayBeEndless: false, startsNow: true }),
         Uses: amount(fields.Uses, "machines"),
         Servers: amount(fields.Servers, "servers"),
         Spoke: Boolean(fields.Spoke),
@@ -70,6 +71,7 @@ export function invite() {
         OutboundOnly: Boolean(fields.OutboundOnly) || undefined,
         OftenOffline: Boolean(fields.OftenOffline) || undefined,
       };
+      await checkSite(options.Datacenter, fields.Trust);
       /** @type {CreatedInvitation} */
       const invitation = await send("PUT", "operator/federation/invitation", {}, options);
       // Operators paste the line into a terminal of root.
@@ -78,6 +80,22 @@ export function invite() {
       return `Created the invitation ${invitation.ID}.`;
     },
   });
+}
+
+/**
+ * An invitation to a mistyped name would add a datacenter. So a new one needs its trust, and a confirmation.
+ * @param {string} name
+ * @param {string} trust
+ */
+async function checkSite(name, trust) {
+  /** @type {string[]} */
+  const known = await send("GET", "catalog/datacenters");
+  if (known.includes(name)) return;
+  const unknown = `No datacenter ${name} is known, only ${someNames(known.toSorted())}.`;
+  if (!trust) throw new Error(`${unknown} Correct the name, or choose the trust in a new site.`);
+  const role =
+    trust === "full" ? "a full member, whose servers get all secrets, including the management token" : "a branch";
+  askFirst(`${unknown} This invites it as ${role}.`);
 }
 
 /**

@@ -129,7 +129,7 @@ function details(row) {
     ["Address", code(row.Contact?.Address)],
     ["Version", row.Contact?.Version],
     ["Roles", row.Roles.join(", ")],
-    ["May run", chips(row.Services, Infinity)],
+    ["May run", chips(row.Services)],
     ["Enrolled", row.Enrolled && date(row.Enrolled)],
     ["Invitation", code(row.Invitation)],
     ["Key", code(row.Keys.join(" "))],

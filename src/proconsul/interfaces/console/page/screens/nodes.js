@@ -64,9 +64,9 @@ function addressOf(row) {
 
 /**
  * Omits `consul-version`, which would pass for the version of proconsul.
- * @param {NodeInfo} row
+ * @param {Pick<NodeInfo | NodeService, "Meta">} row
  */
-function metadata({ Meta }) {
+export function metadata({ Meta }) {
   return Object.entries(Meta ?? {})
     .filter(([key, value]) => value && key !== "consul-version")
     .map((pair) => pair.join("="));
@@ -116,7 +116,7 @@ function node(name, dc) {
               facts([
                 ["Address", addressOf(row)],
                 ["ID", row.ID],
-                ["Metadata", chips(metadata(row), 64)],
+                ["Metadata", chips(metadata(row))],
                 ["API", row.Meta?.["consul-version"] && `That of Consul ${row.Meta["consul-version"]}`],
               ]),
             )}
@@ -138,7 +138,7 @@ export function checkList(checks, ownerOf = (check) => check.ServiceID) {
           <div class="spread">
             <strong>${marked(check.Status, check.Name)}</strong><span class="muted">${ownerOf(check)}</span>
           </div>
-          ${check.Type === "maintenance" && html`<pre class="output">${check.Notes}</pre>`}
+          ${check.Notes && html`<p class="notes">${check.Notes}</p>`}
           ${check.Output && html`<pre class="output">${check.Output}</pre>`}
         </li>`,
       )}

@@ -12,7 +12,7 @@ import { may, primary } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
 import { answered, chosenRow, missing, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
-import { checkDatacenters, checkRules, checkRulesThatName } from "./acl-doubts.js";
+import { checkDatacenters, checkOwnGrants, checkOwnLink, checkRules, checkRulesThatName } from "./acl-doubts.js";
 import { chosenGrants, grantChips, grantFields, grantNames, listed } from "./grants.js";
 import { holdersCard } from "./policy-holders.js";
 
@@ -64,7 +64,7 @@ function policyCards(policy) {
   if (!policy) return missing("policy", parameter("name"));
   const properties = facts([
     ["Description", policy.Description],
-    ["Valid in", chips(policy.Datacenters, 64) || "All datacenters"],
+    ["Valid in", chips(policy.Datacenters) || "All datacenters"],
   ]);
   const actions = BUILT_IN.test(policy.ID)
     ? chips(["Built in"])
@@ -92,6 +92,9 @@ function editPolicy(policy) {
       if (fields.Rules !== policy.Rules) await checkRules(fields.Rules);
       await checkDatacenters(changed.Datacenters.filter((name) => !policy.Datacenters?.includes(name)));
       if (policy.Name && policy.Name !== fields.Name) await checkRulesThatName("policy", policy.Name);
+      const isReworded =
+        fields.Rules === policy.Rules && String(changed.Datacenters) === String(policy.Datacenters ?? []);
+      if (policy.ID && !isReworded) await checkOwnLink("policy", policy.ID);
       if (policy.ID) await update(path`acl/policy/${policy.ID}`, policy, changed, primary());
       else await send("PUT", "acl/policy", {}, changed);
       choose({ name: fields.Name });
@@ -142,6 +145,7 @@ function editRole(role) {
       const grants = { ...chosenGrants(fields, role), Roles: undefined };
       const changed = { ...role, Name: fields.Name, Description: fields.Description, ...grants };
       if (role.Name && role.Name !== fields.Name) await checkRulesThatName("role", role.Name);
+      if (role.ID) await checkOwnGrants("role", role.ID, role, grants);
       if (role.ID) await update(path`acl/role/${role.ID}`, role, changed, primary());
       else await send("PUT", "acl/role", {}, changed);
       return `Saved the role ${fields.Name}.`;
@@ -154,6 +158,7 @@ function remove(kind, row) {
   const consequence = "All tokens that have it lose these rights.";
   confirmDeletion(`the ${kind} ${row.Name}`, consequence, ACL_WRITE, async () => {
     await checkRulesThatName(kind, row.Name);
+    await checkOwnLink(kind, row.ID);
     await deleteUnchanged(path`acl/${kind}/${row.ID}`, row, primary());
     choose({ name: "" });
   });

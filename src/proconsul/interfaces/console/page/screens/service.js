@@ -6,7 +6,7 @@ import { instanceSummary } from "../lib/instances.js";
 import { poll, watch } from "../lib/live.js";
 import { link, parameter } from "../lib/route.js";
 import { button, chosenDatacenter, MENU_SITES_MAX, sitePicker, switcher } from "../parts/controls.js";
-import { checkSummary } from "../parts/health.js";
+import { checkSummary, currentChecks } from "../parts/health.js";
 import { icon, status, toneOf } from "../parts/icons.js";
 import { anchor, card, chips, heading, note } from "../parts/layout.js";
 import { may, mayOpen, primary } from "../parts/permissions.js";
@@ -14,7 +14,7 @@ import { CATALOG_READ, intentionsFeed, servicesFeed } from "../parts/reads.js";
 import { answered, empty, gapNotices } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { editIntention, intentionTable } from "./intentions.js";
-import { checkList, podColumns } from "./nodes.js";
+import { checkList, metadata, podColumns } from "./nodes.js";
 
 /** @import {CallsReport, ListedCall, ServiceEntry, ServiceRow} from "../../types/api.js" */
 /** @import {Column} from "../parts/table.js" */
@@ -120,15 +120,24 @@ function instances(name, dc) {
     const pods = podColumns(rows, (row) => row.Service);
     /** @type {Column<ServiceEntry>} The ID of a pod's instance only repeats its name. */
     const id = { name: "Instance", kind: "wide", cell: (row) => row.Service.ID };
+    /** @type {Column<ServiceEntry>} */
+    const labels = { name: "Tags and metadata", width: "32%", cell: (row) => chips(labelsOf(row)) };
     const list = table("Instances", rows, [
       ...(rows.every((row) => row.Service.Meta?.["pod-name"]) ? [] : [id]),
       ...pods,
       { name: "Node", cell: ({ Node }) => anchor(link("nodes", { dc, node: Node.Node }), Node.Node) },
       { name: "Address", kind: "wide", cell: (row) => addressOf(row, sidecars) },
       { name: "Checks", cell: (row) => checkSummary(checksOf(row, sidecars)) },
+      ...(rows.some((row) => labelsOf(row).length) ? [labels] : []),
     ]);
-    return [list, failingChecks(rows, sidecars)];
+    return [list, notableChecks(rows, sidecars)];
   });
+}
+
+/** Leaves out the metadata that `podColumns` shows. @param {ServiceEntry} instance */
+function labelsOf({ Service: { Tags, Meta } }) {
+  const others = Meta?.["pod-name"] ? { ...Meta, "pod-name": "", "k8s-namespace": "" } : Meta;
+  return [...(Tags ?? []), ...metadata({ Meta: others })];
 }
 
 /**
@@ -159,12 +168,12 @@ function sidecarOf({ Node, Service }, sidecars) {
 }
 
 /**
- * Lists the checks that do not pass, with their whole output. Instances on one node share its checks.
+ * Lists the checks that have notes, and those that do not pass, with their output. Instances on one node share its checks.
  * An alias check only repeats another one, and maintenance is no fault.
  * @param {ServiceEntry[]} rows
  * @param {ServiceEntry[]} sidecars
  */
-function failingChecks(rows, sidecars) {
+function notableChecks(rows, sidecars) {
   const failing = rows.flatMap((row) => {
     const checks = checksOf(row, sidecars).filter(({ Status }) => Status !== "passing");
     const causes = checks.filter(({ Type }) => Type !== "alias");
@@ -172,7 +181,11 @@ function failingChecks(rows, sidecars) {
       check.Type === "maintenance" ? { ...check, Status: "drained" } : check,
     );
   });
-  const unique = new Map(failing.map((check) => [JSON.stringify([check.Node, check.CheckID]), check]));
+  const noted = rows
+    .flatMap((row) => currentChecks(checksOf(row, sidecars)))
+    .filter(({ Notes }) => Notes)
+    .map((check) => ({ ...check, Output: "" }));
+  const unique = new Map([...noted, ...failing].map((check) => [JSON.stringify([check.Node, check.CheckID]), check]));
   return unique.size > 0 && checkList([...unique.values()], ({ Node, ServiceID }) => `${ServiceID} on ${Node}`);
 }
 

@@ -24,6 +24,7 @@ import { may, primary } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE, agentFeed, ownTokenFeed } from "../parts/reads.js";
 import { answered, missing } from "../parts/states.js";
 import { table } from "../parts/table.js";
+import { checkOwnGrants } from "./acl-doubts.js";
 import { chosenGrants, grantChips, grantFields, grantNames, tokenName } from "./grants.js";
 
 /** @import {ACLRole, ACLToken, EffectiveRule, TokenPermissions} from "../../types/api.js" */
@@ -139,7 +140,7 @@ function properties(row, dc) {
   const content = facts([
     ["Accessor", html`<code>${row.AccessorID}</code>`],
     ["Secret", row.SecretID !== "<hidden>" && secret],
-    ["Permissions from", chips(grantNames(row), 64)],
+    ["Permissions from", chips(grantNames(row))],
     ["Valid in", row.Local ? dc : "All datacenters"],
     ["Created", [date(row.CreateTime), row.AuthMethod ? ` by a login with ${row.AuthMethod}` : ""]],
     ["Expires", row.ExpirationTime ? date(row.ExpirationTime) : "Never"],
@@ -229,8 +230,12 @@ function edit(row, dc) {
     async submit(fields) {
       const base = AccessorID
         ? row
-        : { Local: Boolean(fields.local), ExpirationTTL: parseDuration(fields.lifetime, "Expires after") };
+        : {
+            Local: Boolean(fields.local),
+            ExpirationTTL: parseDuration(fields.lifetime, "Expires after", { startsNow: true }),
+          };
       const changed = { ...base, Description: fields.Description, ...chosenGrants(fields, row) };
+      if (AccessorID) await checkOwnGrants("token", AccessorID, row, changed);
       const saved = AccessorID
         ? await update(path`acl/token/${AccessorID}`, row, changed, row.Local ? dc : primary())
         : await send("PUT", "acl/token", {}, changed);

@@ -31,6 +31,15 @@ export function errorTone(errors, rate) {
 }
 
 /**
+ * Returns the requests per second that intentions deny. The servers say whether they allow all requests, none, or
+ * some. In the last case the caller sees only the status 403, so the application's own 403 counts too.
+ * @param {Edge} edge
+ */
+export function deniedRate({ measures, isDenied, isAllowed }) {
+  return (isDenied ? measures?.Rejected : isAllowed ? 0 : measures?.Forbidden) ?? 0;
+}
+
+/**
  * Returns the state of a call. Measurements come before what the catalog predicts.
  * @param {Edge} edge
  * @returns {[Tone, string]}
@@ -41,8 +50,10 @@ export function stateOf(edge) {
   if (edge.isDenied) return ["bad", "Denied"];
   if (measures) {
     const { Errors, Rejected, Rate } = measures;
-    const tone = errorTone(Errors, Rate);
-    if (tone !== "good") return [tone, `${percent(Errors, Rate)} errors`];
+    const denied = deniedRate(edge);
+    const tone = errorTone(Errors + denied, Rate);
+    if (tone !== "good")
+      return [tone, denied > Errors ? `${percent(denied, Rate)} denied` : `${percent(Errors, Rate)} errors`];
     if (Rejected / Rate >= SHARES.rejected) return ["warn", `${percent(Rejected, Rate)} 4xx`];
     return edge.isFailover ? ["warn", "Failover"] : ["good", "Healthy"];
   }

@@ -2,7 +2,8 @@
 
 import { bytes, milliseconds, number, rounded } from "../lib/format.js";
 import { html } from "../lib/html.js";
-import { errorTone, percent, SHARES } from "./traffic-graph.js";
+import { RATE_MIN } from "../lib/prometheus.js";
+import { deniedRate, errorTone, percent, SHARES } from "./traffic-graph.js";
 
 /** @import {Edge} from "../../types/page.js" */
 /** @import {Figure} from "../parts/layout.js" */
@@ -26,20 +27,18 @@ function sum(edges, figure) {
 }
 
 /**
- * A denied request gets 403, so the 4xx of a denied call are failures. Other 4xx are shown beside the failures,
- * because an intention that denies only some paths cannot be told from the application's own 403.
+ * A denied request is a failure. Other 4xx are shown beside the failures.
  * @param {Edge[]} http
  * @returns {Figure[]}
  */
 function requestFigures(http) {
   const rate = sum(http, "Rate");
-  const denied = http.filter(({ isDenied }) => isDenied);
-  const allowed = http.filter(({ isDenied }) => !isDenied);
+  const denied = http.reduce((total, edge) => total + deniedRate(edge), 0);
   const remote = http.filter(({ from, to }) => from.datacenter !== to.datacenter);
   const slowest = Math.max(0, ...http.map(({ measures }) => measures?.P95 ?? 0));
   return [
     ["Requests", html`${rounded(rate)}<small>per second</small>`],
-    failures("Failed requests", http, sum(http, "Errors") + sum(denied, "Rejected"), sum(allowed, "Rejected")),
+    failures("Failed requests", http, sum(http, "Errors") + denied, sum(http, "Rejected") - denied),
     ["Highest latency", slowest ? html`${milliseconds(slowest)}<small>p95</small>` : "–"],
     ["Between datacenters", rate ? html`${percent(sum(remote, "Rate"), rate)}<small>of requests</small>` : "–"],
   ];
@@ -75,6 +74,6 @@ function failures(label, edges, failed, rejected = 0) {
   if (!rate) return [label, "–"];
   const tone = errorTone(failed, rate);
   const isDoubtful = edges.some(({ isDenied }) => isDenied) || rejected / rate >= SHARES.rejected;
-  const others = rejected > 0 && html`<small>and ${percent(rejected, rate)} 4xx</small>`;
+  const others = rejected > RATE_MIN && html`<small>and ${percent(rejected, rate)} 4xx</small>`;
   return [label, [percent(failed, rate), others], tone === "good" && isDoubtful ? "warn" : tone];
 }
