@@ -97,10 +97,12 @@ def episodes_of(findings: Iterable[Finding]) -> list[Episode]:
 
     A site's own probe and that of a route may find one fault. Only the more severe finding is kept.
     """
+
+    def subject(row: Finding) -> object:
+        return row.cause, row.node, row.service, row.peer, row.fault or row.reason
+
     findings = sorted(findings, key=lambda row: row.severity.rank)
-    worst = {
-        (row.cause, row.service, row.peer, row.reason): row.severity for row in reversed(findings)
-    }
+    worst = {subject(row): row.severity for row in reversed(findings)}
     return [
         Episode(
             cause=row.cause.code,
@@ -111,5 +113,5 @@ def episodes_of(findings: Iterable[Finding]) -> list[Episode]:
             reason=printable(row.reason[:REASON_CHARS_MAX]),
         )
         for row in findings
-        if row.severity is worst[row.cause, row.service, row.peer, row.reason]
+        if row.severity is worst[subject(row)]
     ]
