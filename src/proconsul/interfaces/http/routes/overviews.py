@@ -176,7 +176,7 @@ OPERATIONS = (
         ],
         returns=KeySharing,
         statuses=[ResponseStatus(501, "A server runs Consul or an older release.")],
-        example_query="key=prices/milk",
+        example_query="key=app/color",
     ),
     ApiOperation(
         id="overview.console",
