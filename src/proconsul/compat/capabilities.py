@@ -162,6 +162,8 @@ class Capability(Flag):
     """Stores `devices` entries, and which machines serve them (docs/design/branches.md)."""
     DEVICE_UDP = 1 << 87
     """Stores the `DeviceUDP` of upstreams, and carries their datagrams (docs/design/envoy.md)."""
+    LOGIN_DEADLINES = 1 << 118
+    """Stores the `MaxExpirationTime` of auth methods, and issues no token that outlives it."""
 
     @property
     def names(self) -> list[str]:

@@ -40,6 +40,7 @@ ELSEWHERE = {
     "Branch.AnonymousToken",
     "Branch.Generation",
     "KVS.SharedChanges",
+    "KVS.Sharing",
     "Replication.Changes",
     "Subscription.Change",
     "Subscription.Poll",
