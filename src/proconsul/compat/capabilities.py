@@ -169,6 +169,8 @@ class Capability(Flag):
     """Fills in the default port of a service that is stored with only its `Ports`."""
     ALERT_LEDGER = 1 << 115
     """Keeps a copy of what the receivers of alerts were told (docs/design/diagnosis.md)."""
+    LOGIN_DEADLINES = 1 << 118
+    """Stores the `MaxExpirationTime` of auth methods, and issues no token that outlives it."""
 
     @property
     def names(self) -> list[str]:
