@@ -219,8 +219,8 @@ class Findings(Struct):
 
     def _check_mesh(self, tables: Tables) -> None:
         for node, services in tables.services.items():
-            for key, row in services.items():
-                name = f"service/{key[:200]} on {node}"
+            for service_id, row in services.items():
+                name = f"service/{service_id[:200]} on {node}"
                 if problem := _registration_problem(row, stored=row):
                     self.obstacles.append(f"{name} could not be registered again: {problem}")
                 elif problem := _registration_problem(row, stored=None):
