@@ -179,7 +179,7 @@ def test_consul_joins_once_it_can_store_the_state_and_either_one_leads(agents: A
     later = mesh | {"TLS": {"Incoming": {"ECDHCurves": ["X25519"]}}}  # No tested Consul stores it.
     ours.put("/v1/config", later)
     consul = join(agents, current(), "consul", ours, acl=acl)
-    until(lambda: "cannot share ECDHCurves of mesh/mesh" in ours.log())
+    until(lambda: "cannot share TLS.Incoming.ECDHCurves of mesh/mesh" in ours.log())
     ours.put("/v1/config", mesh)
     until(
         lambda: consul.put("/v1/agent/leave") is None

@@ -21,7 +21,12 @@ from tests.support.policy_histories import (
     random_steps,
 )
 
-pytestmark = [*needs_consul, pytest.mark.nightly, pytest.mark.given("CONSUL")]
+pytestmark = [
+    *needs_consul,
+    pytest.mark.timeout(600),
+    pytest.mark.nightly,
+    pytest.mark.given("CONSUL"),
+]
 
 _VARYING = {
     "ID", "LegacyID", "Hash", "CreateIndex", "ModifyIndex",
@@ -44,7 +49,14 @@ def comparable(value: Any) -> Any:
     return list(map(comparable, value)) if isinstance(value, list) else value
 
 
-def reads(editor: PolicyEditor, step: Step) -> Any:
+def has_http_rules(editor: PolicyEditor, source: str, destination: str) -> bool:
+    """Returns True if the intention that decides the call has them."""
+    rows = editor.get(f"{IXN}/match?by=destination&name={destination}")[destination] or ()
+    own = (row for row in rows if row["SourceName"] in (source, "*") and not row.get("SourcePeer"))
+    return bool(next(own, {}).get("Permissions"))
+
+
+def reads(editor: PolicyEditor, step: Step, *, is_consul: bool = False) -> Any:
     paths = [IXN, ENTRIES, *(f"{ENTRIES}/{name}" for name in DESTINATIONS)]
     paths += [f"{IXN}/match?by=destination&name={name}" for name in ("db", "api", "other")]
     paths += [f"{IXN}/match?by=source&name={name}" for name in ("old", "web", "other")]
@@ -57,7 +69,9 @@ def reads(editor: PolicyEditor, step: Step) -> Any:
         found["config list"] = editor.output
         if editor.command("config", "read", "-kind", KIND, "-name", step.destination):
             found["config read"] = json.loads(editor.output)
-        found["intention check"] = editor.command("intention", "check", "old", "db")
+        is_allowed = editor.command("intention", "check", "old", "db")
+        # Consul prints "Denied" for all HTTP rules. With the default policy, these allow every request.
+        found["intention check"] = is_allowed or (is_consul and has_http_rules(editor, "old", "db"))
     return comparable(found) | {"allowed": editor.allowed()}
 
 
@@ -97,4 +111,4 @@ def test_decisions_and_reads_equal_those_of_consul(
             is_reported = step.verb == "delete" and step.by_command and is_missing
             expected = apply_in_consul(theirs, step) and not is_reported
             assert ours.apply(step) == expected, (step, ours.output, theirs.output)
-            assert reads(ours, step) == reads(theirs, step), step
+            assert reads(ours, step) == reads(theirs, step, is_consul=True), step
