@@ -62,7 +62,9 @@ def comparable(value: Any, name: str = "") -> Any:
     if isinstance(value, msgspec.Struct):
         value = msgspec.structs.asdict(value)
     if isinstance(value, dict):
-        keys = (key for key in value if not key.endswith(("index", "last_contact_ns")))
+        # The recording is of Consul 1.16, which lacks `auto_host_rewrite`.
+        ignored = ("index", "last_contact_ns", "auto_host_rewrite")
+        keys = (key for key in value if not key.endswith(ignored))
         return {
             key.replace("_", "").lower(): item
             for key in keys
