@@ -195,6 +195,23 @@ def test_a_branch_can_only_take_its_own_devices_away() -> None:
     assert not list(reported_by(record, "shop", updates, is_primary=False))
 
 
+@pytest.mark.parametrize(
+    ("recorded", "declared", "served"),
+    [
+        ("80,8080", "443,8080", None),
+        ("8080", "443,8080", None),
+        ("80,8080,161/udp", "443,8080,161/udp", "161/udp"),
+        ("80,8080", "80,22,8080", "80,8080"),
+    ],
+)
+def test_a_further_port_never_takes_the_place_of_a_first_one_that_the_record_lacks(
+    recorded: str, declared: str, served: str | None
+) -> None:
+    [plc] = entry_with(PLC | {"Ports": [declared]}).devices
+    left = SiteDevices("dc1", 1, {"plc": DevicePlace(plc.address, recorded)}).permitted(plc)
+    assert (left and str(left.port_list)) == served
+
+
 def test_a_new_naming_keeps_the_list_of_withdrawn_names() -> None:
     former = replace(NAMED, withdrawn=Dated(1, ("plc",)))
     successor = replace(NAMED, enrolment_id="successor", version_ns=2)

@@ -6,6 +6,7 @@ machine serves only what both the entry and the row have:
 
     the row              the entry            the machine serves
     plc at .20:502       plc at .20:502,80    the port 502
+    plc at .20:502       plc at .20:80,502    nothing, because 502 would become the first port
     plc at .30:502       plc at .20:502       nothing
     is missing           plc at .20:502       the port 502
 
@@ -23,12 +24,12 @@ from msgspec import Struct, field
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.mesh.config_entries.devices import DEVICES_MAX, Device, DevicesConfigEntry
-from proconsul.domain.mesh.device_ports import PortList
+from proconsul.domain.mesh.device_ports import UDP_SUFFIX, PortList
 from proconsul.domain.mesh.service_options import name_problem
 
 
 class DevicePlace(NamedTuple):
-    """Where a device is."""
+    """The address and the ports of a device."""
 
     address: str
     ports: str
@@ -56,7 +57,10 @@ def places_of(entry: DevicesConfigEntry) -> dict[str, DevicePlace]:
 
 
 class SiteDevices(Struct, frozen=True):
-    """It is never pruned, so it also binds the successor of a removed site. Its keys are sorted."""
+    """The devices that a site may serve.
+
+    The row is never pruned, so it also binds the successor of a removed site. Its maps have sorted keys.
+    """
 
     datacenter: str
     version_ns: Annotated[int, Capability.DEVICES] = 0
@@ -90,14 +94,21 @@ class SiteDevices(Struct, frozen=True):
         return replace(later, cutoffs=dict(sorted(cutoffs.items())))
 
     def within(self, places: dict[str, DevicePlace]) -> dict[str, DevicePlace]:
-        """Returns the own places, without the devices and the ports that these lack."""
+        """Returns this row's places, without the devices and the ports that `places` lacks."""
         own = self.places.items()
         return {name: place.within(places[name]) for name, place in own if name in places}
 
     def permitted(self, device: Device) -> Device | None:
-        """Returns an entry's device without the ports that were taken away, or None if none is left."""
+        """Returns an entry's device without the ports that were taken away, or None if none is left.
+
+        Without its first TCP port, it keeps only those of UDP. Otherwise, a further port would get the
+        callers that name no port, and those that HTTP rules restrict to the first one.
+        """
         place = DevicePlace.of(device)
         left = place.within(self.places.get(device.name))
         if left == place:
             return device
-        return device.with_ports(left.singles()) if left.ports else None
+        ports = left.singles()
+        if place.singles()[0] not in ports:
+            ports = [port for port in ports if port.endswith(UDP_SUFFIX)]
+        return device.with_ports(ports) if ports else None
