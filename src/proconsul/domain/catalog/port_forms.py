@@ -43,7 +43,7 @@ def in_consuls_form(service: NodeService) -> NodeService:
 
 
 def is_same_service(one: NodeService, other: NodeService) -> bool:
-    """Returns True if `is_same` holds apart from the form, and from the order, which Consul ignores."""
+    """Returns True if two services differ at most in the form and the order of their ports."""
     return _comparable(one).is_same(_comparable(other))
 
 

@@ -153,9 +153,8 @@ class LeafManager:
         hit = await self._usable(entry)
         if not hit:
             await self._fetch_shared(entry)
-        elif (
-            entry.is_excluded and not min_index
-        ):  # Its name may have returned since the last attempt.
+        elif entry.is_excluded and not min_index:
+            # Its name may have been granted again since the last attempt.
             with suppress(ProconsulError, TimeoutError):
                 await self._fetch_shared(entry)
         cert = entry.cert

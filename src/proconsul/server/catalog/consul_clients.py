@@ -27,7 +27,7 @@ log = logging.getLogger("proconsul.catalog")
 
 
 class ConsulClients:
-    """Without `gossip`, no node counts as one of Consul."""
+    """Adapts the requests of Consul's agents, and their responses. Without `gossip`, it changes nothing."""
 
     def __init__(self, context: ServerContext, gossip: ServerGossip | None) -> None:
         self._context = context
@@ -39,7 +39,7 @@ class ConsulClients:
         return member if member and "proconsul" not in member.tags else None
 
     def without_refused_service(self, request: c.RegisterRequest) -> c.RegisterRequest:
-        """`prepare`: keeps only the checks if a stored instance cannot be written as the agent has it now.
+        """Returns the request with only its checks if we would refuse its change of a stored instance.
 
         At its next comparison, the agent sends a changed service without checks, and logs the refusal.
         """
@@ -70,7 +70,10 @@ class ConsulClients:
         return not servers.unstorable(needed)
 
     def for_log(self, request: c.RegisterRequest) -> c.RegisterRequest:
-        """Keeps the agent's form while a server of Consul may answer its comparison from the same row."""
+        """Returns the request to propose. Beside a server of Consul, its agents' services keep their form.
+
+        That server responds to their anti-entropy with the stored row. In our form, it would always differ.
+        """
         service = request.service
         if not (service and service.ports and self._agent_of(request.node)):
             return request

@@ -73,9 +73,10 @@ async def _replace_places(
     later: SiteDevices,
     declared: Mapping[str, DevicePlace],
 ) -> None:
-    """A removed device first loses its ports, or its machine could renew the withdrawn certificate.
+    """Stores `later` in two steps, and withdraws what the machines lose by it.
 
-    Its name goes last, so that the next leader finds unfinished work.
+    The first step takes the ports away before the withdrawals, or a machine could renew a withdrawn
+    certificate. Only the second one drops the removed names, so that the next leader finds unfinished work.
     """
     record = context.membership.current
     gone = earlier.places.keys() - later.places.keys()
@@ -121,14 +122,18 @@ def names_within(places: Mapping[str, DevicePlace], networks: Collection[str]) -
 def _withdrawals(
     context: ServerContext, machine: ListedMachine, names: Iterable[str], *, cut: Collection[str]
 ) -> Iterator[Grant | Revocation]:
-    """A name stays with an application that the machine has added under it, as a branch may."""
+    """Yields the withdrawals of these names, and the revocations of their tokens.
+
+    Those in `cut` also lose their own open calls. A name stays granted if the machine has added an
+    application under it, as a branch may.
+    """
     record = context.membership.current
     now_s = context.unix_ns() // 10**9
     declarations = record.declarations.get(machine.id)
     added = declarations.services if declarations else ()
-    others = {row.name for row in added if not row.external_host or row.id != row.name}
+    applications = {row.name for row in added if not row.external_host or row.id != row.name}
     grants = [_grant(record, machine, name) for name in sorted(names)]
-    grants = [row for row in grants if not (row.is_active and row.service in others)]
+    grants = [row for row in grants if not (row.is_active and row.service in applications)]
     callers = context.store.tables.intention_sources
     for grant in grants:
         cuts = grant.service in cut and bool(callers.get(grant.service))
