@@ -76,7 +76,7 @@ def _cluster(resource: XdsResource) -> Part:
     cluster = Cluster.FromString(resource.body)
     is_deprecated = any(field.name in _DNS_FIELDS for field, _ in cluster.ListFields())
     if is_deprecated and cluster.type in (Cluster.STRICT_DNS, Cluster.LOGICAL_DNS):
-        family = Cluster.DnsLookupFamily.Name(cluster.dns_lookup_family)
+        family = Cluster.DnsLookupFamily.Name(cluster.dns_lookup_family)  # type: ignore[attr-defined]  # the stubs lack it
         settings = DnsCluster(
             dns_lookup_family=DnsLookupFamily.Value(family),
             all_addresses_in_single_endpoint=cluster.type == Cluster.LOGICAL_DNS,
