@@ -241,7 +241,7 @@ def _insert(tx: Transaction, entry: c.ConfigEntry, unknown: Unknown) -> None:
     if entry.KIND != c.SERVICE_INTENTIONS:
         tx.put(tx.group(tx.t.config_kinds, entry.KIND), key, None)
     for service in entry.related_services():
-        tx.put(tx.group(tx.t.config_references, service), key, None)
+        tx.put(tx.group(tx.t.config_references, go_lower(service)), (key, service), None)
     if unknown:
         tx.put(tx.t.unknown, (_RECORD, key), unknown)
 
@@ -253,7 +253,7 @@ def _before_change(tx: Transaction, key: tuple[str, str], new: c.ConfigEntry | N
         intention_index.note_entry(tx, key[1], entry, new)
     tx.touch(_watch_key(*key))
     for service in () if entry is None else entry.related_services():
-        tx.ungroup(tx.t.config_references, service, key)
+        tx.ungroup(tx.t.config_references, go_lower(service), (key, service))
     if (_RECORD, key) in tx.t.unknown:
         tx.remove(tx.t.unknown, (_RECORD, key))
 
@@ -388,13 +388,11 @@ class ConfigEntryQueries:
 
     def leading_to(self, *services: str) -> list[str]:
         """Returns the services and all others whose discovery chains reach one, in lower case."""
-        callers: dict[str, list[str]] = {}
-        for name, keys in self._tables().config_references.items():
-            callers.setdefault(go_lower(name), []).extend(caller for _, caller in keys)
+        references = self._tables().config_references
         found = list(dict.fromkeys(map(go_lower, services)))
         seen = set(found)
         for name in found:  # it grows meanwhile
-            new = sorted(set(callers.get(name, ())) - seen)
+            new = sorted({caller for (_, caller), _ in references.get(name, ())} - seen)
             found += new
             seen.update(new)
         return found

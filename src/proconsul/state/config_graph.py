@@ -17,6 +17,7 @@ from proconsul.domain.mesh.discovery_chain.graph import ChainError, Graph
 from proconsul.domain.mesh.discovery_chain.types import RESOLVER, ChainEntries
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables
+from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.refusal import Refusal
 
@@ -116,7 +117,7 @@ def affected_chains(
     if kind == c.PROXY_DEFAULTS:
         others = list(entries.values())
     else:
-        others = [entries[key] for key in tables.config_references.get(name, ())]
+        others = [entries[key] for key in tables.referring_to(name)]
         services.add(name)
     services.update(entry.name for entry in others if isinstance(entry, _OF_CHAINS))
     gateways = [entry for entry in others if isinstance(entry, c.IngressGatewayConfigEntry)]
@@ -182,11 +183,11 @@ def place_entry(tables: Tables, key: EntryKey, entry: c.ConfigEntry | None) -> N
     references = tables.config_references
     if old := tables.config_entries.pop(key, None):
         for service in old.related_services():
-            del references[service][key]
+            del references[go_lower(service)][key, service]
         tables.config_kinds.get(old.KIND, {}).pop(key, None)
     if entry:
         tables.config_entries[key] = entry
         if entry.KIND != c.SERVICE_INTENTIONS:
             tables.config_kinds.setdefault(entry.KIND, {})[key] = None
         for service in entry.related_services():
-            references.setdefault(service, {})[key] = None
+            references.setdefault(go_lower(service), {})[key, service] = None

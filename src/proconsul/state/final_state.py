@@ -48,7 +48,7 @@ def affected_chains(t: Tables, replaced: Mapping[EntryKey, c.ConfigEntry | None]
         elif key[0] == c.PROXY_DEFAULTS:
             others = list(t.config_entries)
         else:
-            others = list(t.config_references.get(entry.name, ()))
+            others = t.referring_to(entry.name)
             affected.services[entry.name] = key
         for other in others:
             if other[0] == c.INGRESS_GATEWAY:

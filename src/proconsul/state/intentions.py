@@ -122,12 +122,14 @@ class Stored(NamedTuple):
 class IntentionQueries:
     """Reads of intentions. They include those for other called sites, which `GroupNames` can resolve."""
 
-    __slots__ = ("_ranked", "_ranked_version", "_tables", "_watches")
+    __slots__ = ("_ranked", "_ranked_parts", "_ranked_version", "_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables = tables
         self._watches = watches
         self._ranked = Ranked()
+        self._ranked_parts: set[Ranked] = set()
+        """The results of `to` of which `_ranked` consists. A change of a destination replaces its object."""
         self._ranked_version = (-1, 0)
 
     @property
@@ -136,12 +138,18 @@ class IntentionQueries:
         return self._tables().intentions_migrated
 
     def all(self) -> Steps[QueryResult[Ranked]]:
-        """Returns all intentions in the order in which they decide. They are sorted once per change."""
+        """Returns all intentions in the order in which they decide. Only changed ones are sorted."""
         if self._ranked_version != self._version():
             yield from self._prepare(self.destinations())
         if self._ranked_version != self._version():
-            rows = (row for name in self.destinations() for row in self.to(name).all)
-            self._ranked = Ranked(rows, is_migrated=self.is_migrated)
+            # The order of the parts does not matter, since rows of equal rank have the same destination.
+            parts = set(map(self.to, self.destinations()))
+            self._ranked = self._ranked.updated(
+                (row for part in self._ranked_parts - parts for row in part.all),
+                [row for part in parts - self._ranked_parts for row in part.all],
+                is_migrated=self.is_migrated,
+            )
+            self._ranked_parts = parts
             self._ranked_version = self._version()
         return self._result(self._ranked)
 
@@ -182,7 +190,9 @@ class IntentionQueries:
 
     def _prepare(self, destinations: Iterable[str]) -> Steps[None]:
         """Converts entries in steps, so that a consistent result can then be collected in one."""
-        for name in destinations:
+        ready = self._tables().ranked_intentions
+        is_migrated = self.is_migrated
+        for name in [name for name in destinations if (name, is_migrated) not in ready]:
             self.to(name)
             yield
 

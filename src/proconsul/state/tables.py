@@ -110,6 +110,8 @@ class Tables:
         """By the service's name in lower case: its instances, each with the name as it is written."""
         self.service_tags: dict[tuple[str, str | None], dict[InstanceKey, str]] = {}
         """As `service_names`, by name and tag in lower case. None stands for too many tags to index."""
+        self.tag_lists: dict[tuple[str, tuple[str, ...]], dict[InstanceKey, None]] = {}
+        """The instances by their name and all their tags, as these are written. Most share their key."""
         self.service_addresses: dict[str, dict[InstanceKey, None]] = {}
         """By each address that an instance has of its own."""
         self.service_kinds: dict[str, dict[InstanceKey, None]] = {}
@@ -157,8 +159,8 @@ class Tables:
         """By `entry_key`."""
         self.config_kinds: dict[str, dict[tuple[str, str], None]] = {}
         """The keys of the entries by kind, without those of intentions."""
-        self.config_references: dict[str, dict[tuple[str, str], None]] = {}
-        """By the name of a service: the config entries that lead to it."""
+        self.config_references: dict[str, dict[tuple[tuple[str, str], str], None]] = {}
+        """By a service in lower case: the key of each entry that leads to it, and how that spells it."""
         self.intention_rows: dict[str, dict[str, Intention]] = {}
         """By the destination in lower case, and the row's key."""
         self.intention_sources: dict[str, dict[tuple[str, str], None]] = {}
@@ -214,6 +216,11 @@ class Tables:
         """Returns all `service-intentions` entries."""
         entries = self.config_entries.values()
         return [entry for entry in entries if isinstance(entry, ServiceIntentionsConfigEntry)]
+
+    def referring_to(self, service: str) -> list[tuple[str, str]]:
+        """Returns the keys of the config entries that lead to a service with exactly this name."""
+        references = self.config_references.get(go_lower(service), ())
+        return [key for key, spelling in references if spelling == service]
 
     def has_flag(self, key: str) -> bool:
         """Returns True if the system metadata has a value for this key."""

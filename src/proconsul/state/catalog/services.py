@@ -209,6 +209,11 @@ def _tagged(service: NodeService) -> set[tuple[str, str | None]]:
     return {(name, go_lower(tag)) for tag in service.tags or ()}
 
 
+def _tag_list(service: NodeService) -> tuple[str, tuple[str, ...]]:
+    """Returns the instance's key in `Tables.tag_lists`."""
+    return sys.intern(service.service), tuple(service.tags or ())
+
+
 def _upstreams(service: NodeService | None) -> list[str]:
     return [up.destination_name for up in service.proxy.upstreams or ()] if service else []
 
@@ -226,6 +231,7 @@ def _link_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None:
     tx.put(tx.group(tx.t.service_names, go_lower(row.service)), key, name)
     for tagged in _tagged(row):
         tx.put(tx.group(tx.t.service_tags, tagged), key, name)
+    tx.put(tx.group(tx.t.tag_lists, _tag_list(row)), key, None)
     for address in own_addresses(row):
         tx.put(tx.group(tx.t.service_addresses, address), key, None)
     if row.kind:
@@ -239,6 +245,7 @@ def _unlink_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None
     tx.ungroup(tx.t.service_names, go_lower(row.service), key)
     for tagged in _tagged(row):
         tx.ungroup(tx.t.service_tags, tagged, key)
+    tx.ungroup(tx.t.tag_lists, _tag_list(row), key)
     for address in own_addresses(row):
         tx.ungroup(tx.t.service_addresses, address, key)
     tx.ungroup(tx.t.service_kinds, row.kind, key)

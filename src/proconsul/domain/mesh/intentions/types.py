@@ -6,6 +6,7 @@ matching.
 
 import hashlib
 import string
+import bisect
 from collections import defaultdict
 from collections.abc import Iterable
 from copy import replace
@@ -426,6 +427,20 @@ class Ranked:
         self._is_migrated = is_migrated
         self.all = sorted(intentions, key=rank)
         """In the order of Consul's `IntentionPrecedenceSorter`."""
+
+    def updated(
+        self, removed: Iterable[Intention], added: list[Intention], *, is_migrated: bool
+    ) -> Ranked:
+        """Returns a copy without the objects `removed` and with those `added`. A few need no new sort."""
+        gone = set(map(id, removed))
+        kept = [row for row in self.all if id(row) not in gone]
+        if len(added) * len(kept).bit_length() >= len(kept):
+            return Ranked(kept + added, is_migrated=is_migrated)
+        result = Ranked(is_migrated=is_migrated)
+        result.all = kept
+        for row in added:
+            bisect.insort(kept, row, key=rank)
+        return result
 
     @cached_property
     def by_id(self) -> dict[str, Intention]:
