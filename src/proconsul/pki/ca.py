@@ -6,11 +6,13 @@ passed in. This module does not decide who may have a certificate.
 
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address
 from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from proconsul.domain.mesh.ca.spiffe import SigningId, authority_common_name
@@ -39,14 +41,32 @@ CROSS_SIGNED = timedelta(days=7)
 """The minimum validity of a cross-signed root, while some leaves are only verified with the old root."""
 BACKDATE = timedelta(minutes=1)
 """Certificates begin a little earlier, because clocks differ and a new one must be valid immediately."""
+_QUICK_NAMES_MAX = 16
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Authority:
-    """A signer: the certificate of a root or intermediate, and its key, in PEM."""
+    """A signer: the certificate of a root or intermediate, and its key, in PEM.
+
+    Each is parsed at its first use, which may raise `CertificateError`.
+    """
 
     certificate_pem: str
     key_pem: str = field(repr=False)
+
+    @cached_property
+    def certificate(self) -> x509.Certificate:
+        return load_certificate(self.certificate_pem)
+
+    @cached_property
+    def key(self) -> PrivateKey:
+        return load_key(self.key_pem)
+
+    def signs_quickly(self, subject: LeafSubject) -> bool:
+        """Returns True if signing this leaf takes less time than handing it to a thread would."""
+        key = self.key
+        is_p256 = isinstance(key, ec.EllipticCurvePrivateKey) and key.curve.name == "secp256r1"
+        return is_p256 and len(subject.dns_names) + len(subject.addresses) <= _QUICK_NAMES_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +138,7 @@ def sign_intermediate(
     trust domain, and `CertificateError` if the authority's PEM cannot be used.
     """
     request, public = load_authority_request(request_pem, trust)
-    issuer = load_certificate(authority.certificate_pem)
+    issuer = authority.certificate
     name = authority_common_name(key_id(public).hex()[:8], trust.cluster_id, primary=False)
     subject = (
         x509.Name([*holder_subject(holder), *common_name(name)]) if holder else request.subject
@@ -137,7 +157,7 @@ def sign_intermediate(
     )
     if uris_of(request):
         builder = builder.add_extension(_uri_names([trust.uri]), critical=False)
-    return pem_of(builder.sign(load_key(authority.key_pem), hashes.SHA256()))
+    return pem_of(builder.sign(authority.key, hashes.SHA256()))
 
 
 def holder_subject(holder: str) -> x509.Name:
@@ -204,7 +224,7 @@ def sign_leaf(
     `public` is the key of a verified request. The certificate does not outlive its issuer. Raises
     `CertificateError`.
     """
-    issuer = load_certificate(authority.certificate_pem)
+    issuer = authority.certificate
     builder = (
         _builder_for_issuer(
             subject=x509.Name([]), public=public, issuer=issuer, serial=serial, now=now, valid=valid
@@ -219,7 +239,7 @@ def sign_leaf(
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(subject.names(), critical=True)  # RFC 5280, 4.2.1.6
     )
-    return SignedLeaf.of(builder.sign(load_key(authority.key_pem), hashes.SHA256()))
+    return SignedLeaf.of(builder.sign(authority.key, hashes.SHA256()))
 
 
 def cross_sign(
@@ -230,7 +250,7 @@ def cross_sign(
     With it, peers that trust only the old root can verify leaves of the new one.
     """
     root = load_certificate(root_pem)
-    issuer = load_certificate(authority.certificate_pem)
+    issuer = authority.certificate
     public = public_key_of(root)
     not_after = min(now + max(CROSS_SIGNED, valid), issuer.not_valid_after_utc)
     builder = new_builder(
@@ -245,7 +265,7 @@ def cross_sign(
     for extension in root.extensions:
         if not isinstance(extension.value, x509.AuthorityKeyIdentifier):
             builder = builder.add_extension(extension.value, extension.critical)
-    return pem_of(builder.sign(load_key(authority.key_pem), hashes.SHA256()))
+    return pem_of(builder.sign(authority.key, hashes.SHA256()))
 
 
 def authority_request(trust: SigningId, name: str, key: PrivateKey) -> str:

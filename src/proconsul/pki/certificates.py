@@ -53,6 +53,9 @@ _KEY_ALGORITHMS = {
 }
 """The accepted algorithms, with their DER form. Other keys must not even be loaded: `cryptography` tests the
 prime of a Diffie-Hellman key, which stops all threads for seconds."""
+_P256 = bytes.fromhex("06072a8648ce3d020106082a8648ce3d030107")
+"""The algorithm of an EC key with the name of that curve (RFC 5480, section 2.1.1)."""
+_QUICK_REQUEST_CHARS_MAX = 2048
 _PRIVATE_KEY = re.compile(
     rb"-----BEGIN (EC |RSA |)PRIVATE KEY-----([A-Za-z0-9+/=\s]+)-----END \1PRIVATE KEY-----"
 )
@@ -304,6 +307,18 @@ def requested_names(request: x509.CertificateSigningRequest) -> RequestedNames:
         addresses.append(address)
     others = len(list(names)) - len(uris) - len(dns) - len(addresses)
     return RequestedNames(tuple(uris), tuple(dns), tuple(addresses), others)
+
+
+def is_quick_request(pem: str) -> bool:
+    """Returns True for a short request with a P-256 key, which is quicker to load than to hand to a thread.
+
+    It loads no key and verifies nothing.
+    """
+    if len(pem) <= _QUICK_REQUEST_CHARS_MAX:
+        with suppress(*_UNREADABLE):
+            encoded = x509.load_pem_x509_csr(_bounded(pem)).public_bytes(serialization.Encoding.DER)
+            return der.field(encoded, *_ALGORITHM_IN_REQUEST[:-1]) == _P256
+    return False
 
 
 def load_request(pem: str) -> tuple[x509.CertificateSigningRequest, PublicKey]:

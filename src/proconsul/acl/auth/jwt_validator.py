@@ -95,9 +95,9 @@ class JwtValidator:
                 f"the algorithm of the JWT (alg) must be one of {', '.join(allowed)}"
             )
         keys = self._remote.cached() if self._remote else self._static
-        payload = await compute(_verify_signature, token, header, keys)
+        payload = await _verify(token, header, keys)
         if payload is None and self._remote:  # the issuer may have rotated its keys
-            payload = await compute(_verify_signature, token, header, await self._remote.fetch())
+            payload = await _verify(token, header, await self._remote.fetch())
         if payload is None:
             raise PermissionDeniedError("no known key successfully validated the token signature")
         return payload
@@ -109,11 +109,25 @@ class JwtValidator:
         return LoginIdentity(mapped, {f"value.{key}": mapped.value.get(key, "") for key in keys})
 
 
-def _verify_signature(token: str, header: dict[str, Any], keys: list[PublicKey]) -> bytes | None:
-    """Returns the payload if one of the keys has signed it."""
+async def _verify(token: str, header: dict[str, Any], keys: list[PublicKey]) -> bytes | None:
+    """Returns the payload if one of the keys has signed it.
+
+    Anybody can send a JWT, so the event loop does at most one quick verification. A thread does all else.
+    """
+    algorithm = header["alg"]
     wanted = header.get("kid")
-    for key, algorithms, key_id in keys:
-        if header["alg"] in algorithms and (not wanted or not key_id or wanted == key_id):
-            with suppress(jwt.PyJWTError):
-                return bytes(jwt.api_jws.decode(token, jwt.Key.load(key, header["alg"])))
+    candidates = [
+        key
+        for key in keys
+        if algorithm in key.algorithms and (not wanted or not key.key_id or wanted == key.key_id)
+    ]
+    if len(candidates) <= 1 and all(key.is_quick for key in candidates):
+        return _try_keys(token, algorithm, candidates)
+    return await compute(_try_keys, token, algorithm, candidates)
+
+
+def _try_keys(token: str, algorithm: str, candidates: list[PublicKey]) -> bytes | None:
+    for candidate in candidates:
+        with suppress(jwt.PyJWTError):
+            return bytes(jwt.api_jws.decode(token, jwt.Key.load(candidate.key, algorithm)))
     return None

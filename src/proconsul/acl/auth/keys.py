@@ -36,6 +36,8 @@ WAITING_MAX = 512
 """How many logins may wait for one issuer."""
 KEYS_MAX = 256
 RSA_BITS_MIN = 2048
+_QUICK_RSA_BITS_MAX = 4096
+_QUICK_EXPONENT_MAX = 65537
 _CURVES = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
 _USABLE = f"RSA key of {RSA_BITS_MIN} bits or more, ECDSA key or Ed25519 key"
 
@@ -46,6 +48,14 @@ class PublicKey(NamedTuple):
     key: Any
     algorithms: list[str]
     key_id: str | None = None
+
+    @property
+    def is_quick(self) -> bool:
+        """True if verifying a signature takes less time than handing it to a thread would."""
+        if isinstance(self.key, rsa.RSAPublicKey):
+            is_small = self.key.key_size <= _QUICK_RSA_BITS_MAX
+            return is_small and self.key.public_numbers().e <= _QUICK_EXPONENT_MAX
+        return self.algorithms in (["ES256"], ["EdDSA"])
 
 
 def _algorithms(key: object) -> list[str]:

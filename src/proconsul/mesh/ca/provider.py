@@ -2,7 +2,7 @@
 
 This follows agent/connect/ca/provider_consul.go. The ID of the provider's state is computed from the
 settings, as in Consul, so that servers of both kinds can take leadership over from each other. The provider
-itself keeps nothing in memory.
+itself keeps nothing in memory but the parsed form of the last signer.
 """
 
 import asyncio
@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Awaitable, Callable
 from copy import replace
 from datetime import datetime, timedelta
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, NamedTuple, Self, override
 
 from msgspec import Struct
@@ -275,14 +276,15 @@ class CaProvider(Struct, frozen=True):
         if state.in_vault:
             ttl_ns = self._leaf_ttl_ns(ends_ns and ends_ns - VAULT_SLACK_NS)
             return await self.vault_keys.sign_leaf(request.pem, subject, state, ttl_ns)
-        signer = Authority(state.signing_cert, state.private_key)
+        signer = _leaf_signer(state.signing_cert, state.private_key)
         if subject.markers:
             serial = marked_serial(subject.markers, serial)
         now = self.now()
         # The lifetime counts from the backdated beginning.
         ttl_ns = self._leaf_ttl_ns(ends_ns and ends_ns + BACKDATE.seconds * 10**9)
         valid = timedelta(microseconds=ttl_ns // 1000)
-        return await asyncio.to_thread(sign_leaf, request.key, subject, signer, serial, now, valid)
+        sign = partial(sign_leaf, request.key, subject, signer, serial, now, valid)
+        return sign() if signer.signs_quickly(subject) else await asyncio.to_thread(sign)
 
     def _leaf_ttl_ns(self, ends_ns: int | None) -> int:
         if ends_ns is None:
@@ -327,6 +329,12 @@ class RekeyedProvider(CaProvider, frozen=True):
     @override
     def id(self) -> str:
         return self._typed_id
+
+
+@lru_cache(maxsize=1)
+def _leaf_signer(certificate_pem: str, key_pem: str) -> Authority:
+    """Returns the same object until the signer changes, so that it is parsed only once."""
+    return Authority(certificate_pem, key_pem)
 
 
 def cross_signed(root: ca.CARoot) -> list[str]:

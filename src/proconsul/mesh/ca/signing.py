@@ -36,7 +36,12 @@ from proconsul.mesh.ca.provider import (
 from proconsul.pki import ca as x509
 from proconsul.pki.anchors import permits_markers
 from proconsul.pki.ca import LeafSubject
-from proconsul.pki.certificates import RequestedNames, load_request, requested_names
+from proconsul.pki.certificates import (
+    RequestedNames,
+    is_quick_request,
+    load_request,
+    requested_names,
+)
 from proconsul.runtime.workers import compute
 
 log = logging.getLogger("proconsul.connect.ca")
@@ -75,7 +80,7 @@ class LeafSigner:
             request, key = load_request(request_pem)
             return SigningRequest(request_pem, key), requested_names(request)
 
-        request, names = await compute(read)
+        request, names = read() if is_quick_request(request_pem) else await compute(read)
         return CheckedRequest(request, *self._permitted(names))
 
     def _permitted(self, names: RequestedNames) -> tuple[LeafId, RequestedNames]:

@@ -25,6 +25,7 @@ from proconsul.domain.acl.types import ACLAuthMethod, ACLBindingRule, ACLTemplat
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.net.http import json_client
 from proconsul.runtime.clients import BusyError
+from proconsul.runtime.workers import compute
 from tests.support.blocking import run_blocking
 from tests.support.certs import TestAuthority
 from tests.support.issuer_support import DISCOVERY, Issuer, public_pem, serving_issuer
@@ -431,3 +432,34 @@ def test_the_default_locality_for_people_does_not_hide_an_invalid_one(
 
 def test_a_method_without_settings_has_no_client_secret_to_hide() -> None:
     assert not oidc.without_client_secret(ACLAuthMethod("m", "oidc")).config
+
+
+def _rsa_key(bits: int, exponent: int) -> SimpleNamespace:
+    """Returns a public key for which no private one is needed."""
+    public = rsa.RSAPublicNumbers(exponent, 2**bits - 1).public_key()
+    return SimpleNamespace(public_key=lambda: public)
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "private_keys", "uses_thread"),
+    [
+        ("ES256", [ISSUER.key], False),
+        ("ES256", [ISSUER.key, _rsa_key(2048, 65537)], False),
+        ("ES256", [ISSUER.key, STRANGER.key], True),
+        ("ES384", [ec.generate_private_key(ec.SECP384R1())], True),
+        ("EdDSA", [ed25519.Ed25519PrivateKey.generate()], False),
+        ("RS256", [_rsa_key(4096, 65537)], False),
+        ("RS256", [_rsa_key(8192, 65537)], True),
+        ("RS256", [_rsa_key(2048, 2**61 - 1)], True),
+    ],
+)
+def test_the_event_loop_tries_at_most_one_small_key(
+    algorithm: str, private_keys: list[Any], uses_thread: bool
+) -> None:
+    pems = [public_pem(key) for key in private_keys]
+    with (
+        mock.patch.object(jwt_validator, "compute", wraps=compute) as computed,
+        pytest.raises(PermissionDeniedError, match="no known key"),
+    ):
+        verify(forged({"alg": algorithm}), JWTValidationPubKeys=pems)
+    assert computed.called == uses_thread
