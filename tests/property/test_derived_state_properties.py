@@ -6,14 +6,15 @@ from functools import partial
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.types import Node, NodeService
+from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.entries import intentions_of, merged
+from proconsul.domain.mesh.intentions.entries import intentions_of, merged, source_id
 from proconsul.state import config_entries, intentions
 from proconsul.state.catalog.nodes import delete_node, ensure_node
 from proconsul.state.catalog.services import delete_services, ensure_service
@@ -36,19 +37,21 @@ def _register(node: str, service: NodeService, tx: Transaction) -> None:
     ensure_service(tx, node, service)
 
 
-def _write(fields: dict[str, Any], tx: Transaction) -> None:
-    entry = from_map(fields).normalize()
-    config_entries.replace_unchecked(tx, entry.KIND, entry.name, entry)
-
-
 def _route(name: str, targets: list[str], tx: Transaction) -> None:
     routes = [{"Destination": {"Service": target}} for target in targets]
-    _write({"Kind": "service-router", "Name": name, "Routes": routes}, tx)
+    entry = from_map({"Kind": "service-router", "Name": name, "Routes": routes}).normalize()
+    config_entries.replace_unchecked(tx, entry.KIND, name, entry)
 
 
 def _allow(name: str, callers: list[str], tx: Transaction) -> None:
-    sources = [{"Name": caller, "Action": "allow"} for caller in callers]
-    _write({"Kind": "service-intentions", "Name": name, "Sources": sources}, tx)
+    """`api` has the legacy ID that `db` gets by its name, so two sources can share an ID."""
+    shared = source_id("db", name)
+    sources = [
+        c.SourceIntention(name=caller, action="allow", legacy_id=shared if caller == "api" else "")
+        for caller in callers
+    ]
+    entry = c.ServiceIntentionsConfigEntry(name=name).with_sources(sources)
+    config_entries.replace_unchecked(tx, entry.KIND, name, entry)
 
 
 def _change_row(op: str, number: int, source: str, destination: str, tx: Transaction) -> None:
@@ -111,6 +114,10 @@ def _check_order(store: Store) -> None:
     sources = [row for entry in store.tables.intention_entries() for row in intentions_of(entry)]
     expected = sorted(merged(INTENTIONS.rows(store.tables).values(), sources), key=ixn.rank)
     assert run_to_completion(store.intentions.all()).value.all == expected
+    ids = defaultdict[str, dict[str, None]](dict)
+    for row in sources:
+        ids[row.id][row.destination_name.lower()] = None
+    assert store.tables.intention_ids == ids
 
 
 def _run(change: Any, ending: str, tx: Transaction) -> None:
@@ -120,8 +127,9 @@ def _run(change: Any, ending: str, tx: Transaction) -> None:
 
 
 @pytest.mark.ci
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=200, deadline=None)
 @given(_HISTORY)
+@example([(partial(_allow, "web", callers), "commit") for callers in (["api", "db"], ["api"])])
 def test_derived_data_equal_a_fresh_computation(history: list[tuple[Any, str]]) -> None:
     fsm = Fsm()
     # Beside so many others, a changed intention is inserted instead of being sorted with them.

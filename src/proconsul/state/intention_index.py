@@ -5,7 +5,7 @@ Each change of a row or of an entry must be noted here. The index is derived, so
 See docs/design/envoy.md.
 """
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from operator import attrgetter
 
 from proconsul.domain.mesh.config_entries.kinds import (
@@ -56,13 +56,20 @@ def note_entry(
             tx.put(tx.group(tx.t.intention_sources, source), (to, _IN_ENTRY), None)
         if not is_alike or before.get(source) != after.get(source):
             tx.touch((INTENTIONS_FROM, source))
-    _regroup(tx, tx.t.intention_ids, to, _ids(before, to), _ids(after, to))
+    # Computing an ID is slow, and most writes change one of the sources.
+    changed = [source for source in before | after if before.get(source) != after.get(source)]
+    old_ids = _ids(before, changed, to)
+    new_ids = _ids(after, changed, to)
+    if old_ids - new_ids:  # An unchanged source may have the same ID.
+        old_ids -= _ids(after, after, to) - new_ids
+    _regroup(tx, tx.t.intention_ids, to, old_ids, new_ids)
     _regroup(tx, tx.t.intention_sites, to, _sites(before), _sites(after))
     _changed(tx, to)
 
 
-def _ids(sources: dict[str, list[SourceIntention]], to: str) -> set[str]:
-    return {row.legacy_id or source_id(row.name, to) for rows in sources.values() for row in rows}
+def _ids(sources: dict[str, list[SourceIntention]], names: Iterable[str], to: str) -> set[str]:
+    rows = (row for name in names for row in sources.get(name, ()))
+    return {row.legacy_id or source_id(row.name, to) for row in rows}
 
 
 def _sites(sources: dict[str, list[SourceIntention]]) -> set[str]:

@@ -237,8 +237,9 @@ class IntentionQueries:
     def source_between(self, pair: Intention) -> Intention | None:
         """Returns the source of an entry with the same sides and sites as `pair`."""
         entry = self.entry(pair.destination_name) or ServiceIntentionsConfigEntry()
+        name = go_lower(pair.source_name)
         for source in entry.sources or ():
-            if has_sites_of(source, pair) and go_lower(source.name) == go_lower(pair.source_name):
+            if go_lower(source.name) == name and has_sites_of(source, pair):
                 intention = intention_of(entry, source)
                 return intention if intention.sides == pair.sides else None
         return None

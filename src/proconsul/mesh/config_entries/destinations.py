@@ -170,16 +170,16 @@ def with_source(
     def is_replaced(source: c.SourceIntention) -> bool:
         if added:
             is_namesake = go_lower(source.name) == go_lower(added[0].name)
-            return has_sites_of(source, old) and (source.name == old.source_name or is_namesake)
+            return (source.name == old.source_name or is_namesake) and has_sites_of(source, old)
         if is_row:
             return source.legacy_id == old.id
-        return has_sites_of(source, old) and source.name == old.source_name
+        return source.name == old.source_name and has_sites_of(source, old)
 
     before = entry.sources or []
     at = next((at for at, source in enumerate(before) if is_replaced(source)), len(before))
     rest = (source for source in before[at:] if not is_replaced(source))
     entry = entry.with_sources([*before[:at], *added, *rest])
-    if old.names_site:
+    if old.names_site and any(source != source.without_id() for source in entry.sources or ()):
         entry = with_kept_ids(context, entry)
     for source in added:
         _require_one_spelling(entry, source)

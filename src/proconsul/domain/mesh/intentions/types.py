@@ -4,9 +4,9 @@ This module also has the rules that all servers must apply in the same way: prec
 matching.
 """
 
+import bisect
 import hashlib
 import string
-import bisect
 from collections import defaultdict
 from collections.abc import Iterable
 from copy import replace
