@@ -3,6 +3,7 @@
 from collections import defaultdict
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Any
 
 import pytest
@@ -10,12 +11,13 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from proconsul.domain.base import encode
-from proconsul.domain.catalog.types import Node, NodeService
+from proconsul.domain.catalog.types import ConnectProxyConfig, Node, NodeService, Upstream
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import intentions_of, merged, source_id
 from proconsul.state import config_entries, intentions
+from proconsul.state.catalog.likeness import GROUPS_MAX, likeness, representatives
 from proconsul.state.catalog.nodes import delete_node, ensure_node
 from proconsul.state.catalog.services import delete_services, ensure_service
 from proconsul.state.errors import StateError
@@ -30,6 +32,8 @@ _NAME = st.sampled_from(NAMES)
 _NODE = st.sampled_from(["n", "N", "m"])
 _ID = st.sampled_from(["a", "A", "b"])
 _TAGS = st.none() | st.lists(st.sampled_from(["x", "X", "y"]), max_size=3)
+_UPSTREAMS = st.lists(st.builds(Upstream, destination_name=_NAME), max_size=1)
+_PROXY = st.builds(ConnectProxyConfig, upstreams=_UPSTREAMS)
 
 
 def _register(node: str, service: NodeService, tx: Transaction) -> None:
@@ -69,7 +73,7 @@ def _of(change: Any, *arguments: Any) -> st.SearchStrategy[Any]:
 
 
 _CHANGE = st.one_of(
-    _of(_register, _NODE, st.builds(NodeService, id=_ID, service=_NAME, tags=_TAGS)),
+    _of(_register, _NODE, st.builds(NodeService, id=_ID, service=_NAME, tags=_TAGS, proxy=_PROXY)),
     _of(lambda node, key, tx: delete_services(tx, node, [key]), _NODE, _ID),
     _of(lambda node, tx: delete_node(tx, node), _NODE),
     _of(_route, _NAME, st.lists(_NAME, max_size=3)),
@@ -88,13 +92,16 @@ _HISTORY = st.lists(
 
 
 def _check_tags(store: Store) -> None:
-    lists = defaultdict[Any, dict[Any, None]](dict)
+    groups = defaultdict[Any, dict[Any, None]](dict)
     tags = defaultdict[str, set[str]](set)
     for node, rows in store.tables.services.items():
         for key, row in rows.items():
-            lists[row.service, tuple(row.tags or ())][node, key] = None
+            groups[likeness(row)][node, key] = None
             tags[row.service].update(row.tags or ())
-    assert store.tables.tag_lists == lists
+    assert store.tables.alike_instances == groups
+    chosen = [[key for key in group if key != ("m", "a")] for group in groups.values()]
+    firsts = representatives(store.tables, chain.from_iterable(chosen))
+    assert sorted(firsts) == sorted(map(min, filter(None, chosen)))
     listed = run_to_completion(store.catalog.services()).value
     assert list(listed.items()) == [(name, sorted(tags[name])) for name in sorted(tags)]
 
@@ -144,3 +151,12 @@ def test_derived_data_equal_a_fresh_computation(history: list[tuple[Any, str]]) 
         _check_tags(fsm.store)
         _check_references(fsm.store)
         _check_order(fsm.store)
+
+
+def test_each_of_very_many_groups_has_a_representative() -> None:
+    store = Store()
+    ids = [str(number) for number in range(GROUPS_MAX + 3)]
+    for index, key in enumerate(ids, start=1):
+        store.write(index, partial(_register, "n", NodeService(id=key, service="web", tags=[key])))
+    keys = store.tables.service_names["web"]
+    assert sorted(representatives(store.tables, keys)) == sorted(keys)

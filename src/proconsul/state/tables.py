@@ -4,6 +4,7 @@ Rows are immutable. Node names, service and check IDs and service names are keye
 case, as Consul's memdb indexes are.
 """
 
+from collections.abc import Hashable
 from functools import partial
 from ipaddress import IPv4Network
 from operator import attrgetter
@@ -77,6 +78,9 @@ woken by new names, because ACLs may allow another spelling of the same one."""
 type InstanceKey = tuple[str, str]
 """(node, service or check ID), both in lower case."""
 
+type Likeness = tuple[str, tuple[str, ...], Hashable]
+"""The name, the tags and the declared calls of an instance, all as they are written."""
+
 type GatewayKey = tuple[str, str, int]
 """(gateway, service, port), names in lower case."""
 
@@ -110,8 +114,7 @@ class Tables:
         """By the service's name in lower case: its instances, each with the name as it is written."""
         self.service_tags: dict[tuple[str, str | None], dict[InstanceKey, str]] = {}
         """As `service_names`, by name and tag in lower case. None stands for too many tags to index."""
-        self.tag_lists: dict[tuple[str, tuple[str, ...]], dict[InstanceKey, None]] = {}
-        """The instances by their name and all their tags, as these are written. Most share their key."""
+        self.alike_instances: dict[Likeness, dict[InstanceKey, None]] = {}
         self.service_addresses: dict[str, dict[InstanceKey, None]] = {}
         """By each address that an instance has of its own."""
         self.service_kinds: dict[str, dict[InstanceKey, None]] = {}

@@ -32,7 +32,7 @@ LEFT_OUT = {
     "service_kinds", "connect_names", "check_services", "instances", "node_snapshots", "locks",
     "session_keys", "node_sessions", "check_sessions", "config_references", "intention_rows",
     "intention_sources", "ranked_intentions", "gateway_services", "gateway_names", "former_owners", "names",
-    "intention_ids", "intention_sites", "tag_lists",
+    "intention_ids", "intention_sites", "alike_instances",
     "unknown", "needed", "shared_prefixes", "session_checks", "node_meta", "service_upstreams",
     "check_states", "linked_tokens", "config_kinds", "peering_ids",
 }  # fmt: skip

@@ -17,6 +17,7 @@ from proconsul.domain.mesh.virtual_ips import GATEWAY_TAG
 from proconsul.state import gateways, virtual_ips
 from proconsul.state.catalog.checks import delete_checks_of_instance
 from proconsul.state.catalog.indexes import raise_service, service_index
+from proconsul.state.catalog.likeness import likeness
 from proconsul.state.errors import MISSING_NODE, StateError
 from proconsul.state.keys import require_key, same_node_name
 from proconsul.state.tables import (
@@ -138,6 +139,8 @@ def _put(tx: Transaction, node: str, row: NodeService) -> None:
             tx.raise_local(("service", go_lower(existing.service)), ("kind", existing.kind))
             _note_extinct_spelling(tx, existing.service)
     tx.reindex(tx.t.service_upstreams, key, _upstreams(existing), _upstreams(row))
+    before = [] if existing is None else [likeness(existing)]
+    tx.reindex(tx.t.alike_instances, key, before, [likeness(row)])
     tx.t.node_changes(key[0])
     tx.put(tx.group(tx.t.services, key[0]), key[1], compact_service(row))
     if node == key[0]:
@@ -172,6 +175,7 @@ def delete_services(tx: Transaction, node: str, service_ids: Iterable[str]) -> N
         tx.ungroup(t.node_spellings, node, service_id)
         _unlink_service(tx, (node, service_id), row)
         tx.reindex(t.service_upstreams, (node, service_id), _upstreams(row), ())
+        tx.ungroup(t.alike_instances, likeness(row), (node, service_id))
         tx.touch(("instance", node, service_id))
         affected[row.service, row.kind] = None
         if t.rules.services_raise_node_index:
@@ -209,11 +213,6 @@ def _tagged(service: NodeService) -> set[tuple[str, str | None]]:
     return {(name, go_lower(tag)) for tag in service.tags or ()}
 
 
-def _tag_list(service: NodeService) -> tuple[str, tuple[str, ...]]:
-    """Returns the instance's key in `Tables.tag_lists`."""
-    return sys.intern(service.service), tuple(service.tags or ())
-
-
 def _upstreams(service: NodeService | None) -> list[str]:
     return [up.destination_name for up in service.proxy.upstreams or ()] if service else []
 
@@ -231,7 +230,6 @@ def _link_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None:
     tx.put(tx.group(tx.t.service_names, go_lower(row.service)), key, name)
     for tagged in _tagged(row):
         tx.put(tx.group(tx.t.service_tags, tagged), key, name)
-    tx.put(tx.group(tx.t.tag_lists, _tag_list(row)), key, None)
     for address in own_addresses(row):
         tx.put(tx.group(tx.t.service_addresses, address), key, None)
     if row.kind:
@@ -245,7 +243,6 @@ def _unlink_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None
     tx.ungroup(tx.t.service_names, go_lower(row.service), key)
     for tagged in _tagged(row):
         tx.ungroup(tx.t.service_tags, tagged, key)
-    tx.ungroup(tx.t.tag_lists, _tag_list(row), key)
     for address in own_addresses(row):
         tx.ungroup(tx.t.service_addresses, address, key)
     tx.ungroup(tx.t.service_kinds, row.kind, key)
