@@ -128,23 +128,34 @@ def fill(host: str, size: Size) -> None:
     put(host, "/v1/acl/auth-method", {"Name": "pods", "Type": "jwt", "Config": config})
     rule = {"AuthMethod": "pods", "BindType": "service", "BindName": "${value.name}"}
     put(host, "/v1/acl/binding-rule", rule)
+    # Consul 2.0.4 refuses a check in the transaction that adds its instance.
     transact(host, [*_catalog(size), *_keys(size)])
+    transact(host, list(_checks(size)))
     for writes in (_independent_rows(size), _linking_rows(size)):
         uvloop.run(_write_all(host, writes))
 
 
-def _catalog(size: Size) -> Iterator[object]:
-    """One check in a thousand is critical, starting with that of `s0` on `n0`."""
+def _instances(size: Size) -> list[tuple[int, dict[str, object]]]:
+    """Returns each instance with the number of its node."""
     placed = [(number, instance("big")) for number in range(size.nodes)]
     for service in range(size.services):
         name = f"s{service}"
         upstreams = (f"s{(service + step) % size.services}" for step in (1, 2, 3))
         rows = [*[instance(name)] * INSTANCES, sidecar(name, upstreams)]
         placed += [((service * INSTANCES + n) % size.nodes, row) for n, row in enumerate(rows)]
+    return placed
+
+
+def _catalog(size: Size) -> Iterator[object]:
     for number in range(size.nodes):
         yield {"Node": {"Verb": "set", "Node": node(number)}}
-    for position, (number, row) in enumerate(placed):
+    for number, row in _instances(size):
         yield {"Service": {"Verb": "set", "Node": f"n{number}", "Service": row}}
+
+
+def _checks(size: Size) -> Iterator[object]:
+    """One check in a thousand is critical, starting with that of `s0` on `n0`."""
+    for position, (number, row) in enumerate(_instances(size)):
         is_critical = position % 1000 == size.nodes % 1000
         yield check(number, str(row["ID"]), "critical" if is_critical else "passing")
 
