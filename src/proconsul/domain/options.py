@@ -157,7 +157,8 @@ class ServiceDumpRequest(QueryOptions, frozen=True, gc=False):
     service_names: list[str] | UnsetType = UNSET
     """Asks only for the instances of these services. Consul returns all."""
     related_to: str | UnsetType = UNSET
-    """Adds to those the proxies of this service, those with it as an upstream, and all API gateways."""
+    """Adds to those the proxies of this service, those with it as an upstream, and all API gateways.
+    Of the instances with the same name, tags and upstreams, the response may then have only the first."""
     peer_name: str | UnsetType = UNSET
 
 

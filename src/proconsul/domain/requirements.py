@@ -67,7 +67,7 @@ def command_requirements(request: Any) -> list[Requirement]:
         encoded = (bytes(op.intention) for op in request.ops or () if not is_nil(op.intention))
         changes = (decode(data, IntentionRequest) for data in encoded)
         found += requirements([change for change in changes if change.op != DELETE])
-    return found
+    return list(dict.fromkeys(found))  # Each source of an entry may repeat them.
 
 
 def guarded_requirements(value: Any) -> list[Requirement]:
@@ -120,10 +120,10 @@ def without_guarded_fields(value: Any, kept: Capability = Capability.NONE) -> An
     if isinstance(value, (list, tuple)):
         return type(value)(without_guarded_fields(item, kept) for item in value)
     changes: dict[str, Any] = {}
-    for field, _ in _plan(type(value), _is_guarded) if isinstance(value, Struct) else ():
+    for field, is_removed in _removal_plan(type(value), kept) if isinstance(value, Struct) else ():
         if (item := getattr(value, field.name)) == field.default:
             continue
-        if field.needs & GUARDED & ~kept:
+        if is_removed:
             changes[field.name] = field.default
         elif field.name != _SIDECAR:
             changes[field.name] = without_guarded_fields(item, kept)
@@ -216,6 +216,13 @@ def _plan(struct: type, wanted: Callable[[Field], bool]) -> list[tuple[Field, bo
         for field in declared_fields(struct)
         if wanted(field) or _may_hold(_stored_type(field, wanted), wanted)
     ]
+
+
+@cache
+def _removal_plan(struct: type, kept: Capability) -> list[tuple[Field, bool]]:
+    """Returns the fields that are removed (True), and those that may contain such a field (False)."""
+    fields = _plan(struct, _is_guarded)
+    return [(field, bool(field.needs & GUARDED & ~kept)) for field, _ in fields]
 
 
 @cache

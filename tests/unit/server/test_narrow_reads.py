@@ -15,7 +15,9 @@ from tests.support.promotion_support import MASTER
 from tests.support.single_server import call, leading_server, new_token
 
 
-async def _register(server: Server, name: str, *upstreams: str, mode: str = "") -> None:
+async def _register(
+    server: Server, name: str, *upstreams: str, mode: str = "", node: str = "n1"
+) -> None:
     """Registers a service and its sidecar."""
     binds = [
         c.Upstream(destination_name=to, local_bind_port=9000 + n) for n, to in enumerate(upstreams)
@@ -23,7 +25,7 @@ async def _register(server: Server, name: str, *upstreams: str, mode: str = "") 
     proxy = c.ConnectProxyConfig(destination_service_name=name, upstreams=binds, mode=mode)
     sidecar = c.NodeService(kind=c.CONNECT_PROXY, service=f"{name}-proxy", port=1, proxy=proxy)
     for service in (c.NodeService(service=name), sidecar):
-        await call(server, "Catalog.Register", service=service)
+        await call(server, "Catalog.Register", node=node, service=service)
 
 
 async def _allow(server: Server, source: str, destination: str) -> None:
@@ -75,6 +77,31 @@ async def test_a_topology_reads_only_the_neighbours() -> None:
         edges, read = await _topology(server, "api", token)
         assert edges["Upstream"] == {}
         assert "db" not in read
+
+
+async def test_one_instance_stands_for_those_with_the_same_upstreams() -> None:
+    async with leading_server() as server:
+        for node, to in (("n3", "db"), ("n2", "db"), ("n1", "db"), ("n4", "cache")):
+            await _register(server, "api", to, node=node)
+            await _register(server, to, node=node)
+
+        async def related(**fields: str) -> list[str]:
+            out = await call(
+                server, "Internal.ServiceDump", service_names=["api"], related_to="api", **fields
+            )
+            return [f"{row.node.node}/{row.service.service}" for row in out.nodes]
+
+        assert await related() == ["n1/api", "n1/api-proxy", "n4/api-proxy"]
+        edges, _ = await _topology(server, "api")
+        assert edges["Upstream"].keys() == {"cache", "db"}
+
+        rules = 'node_prefix "" { policy = "read" }\nservice "api" { policy = "read" }'
+        assert await related(token=await new_token(server, rules)) == ["n1/api"]
+
+        # The first instance must not stand for others if the caller does not get it.
+        rules = 'node "n2" { policy = "read" }\nservice_prefix "" { policy = "read" }'
+        assert await related(token=await new_token(server, rules)) == ["n2/api", "n2/api-proxy"]
+        assert await related(filter="Node.Node == n3") == ["n3/api", "n3/api-proxy"]
 
 
 async def test_a_wildcard_makes_all_transparent_proxies_callers() -> None:

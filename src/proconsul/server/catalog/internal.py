@@ -209,7 +209,10 @@ def _instances(
         query = catalog.service_dump(_kind_of(request), readable=readable)
     else:
         query = catalog.neighbourhood(
-            request.service_names, request.related_to or "", readable=readable
+            request.service_names,
+            request.related_to or "",
+            readable=readable,
+            may_thin_out=not request.filter and acl.authorizer.reads_all("node"),
         )
     index, rows, watch = yield from query
     rows = yield from acl.instances(rows)

@@ -22,6 +22,7 @@ from proconsul.domain.catalog.types import (
     service_node,
 )
 from proconsul.state.catalog.indexes import kind_index, service_index
+from proconsul.state.catalog.likeness import representatives
 from proconsul.state.catalog.lookup import ServiceLookup
 from proconsul.state.catalog.results import (
     by_node,
@@ -207,9 +208,13 @@ class CatalogQueries:
         t = self._tables()
         tables = (NODES, SERVICES) if node_meta else (SERVICES,)
         index, watch = self._index_and_watch(tables, *tables)
-        keys = nodes_with(t, node_meta) if readable else ()
-        rows = [row for key in keys if key in t.services for row in t.services[key].values()]
-        found = yield from tags_by_service((row.service, row.tags) for row in rows)
+        if node_meta and readable:
+            keys = nodes_with(t, node_meta)
+            rows = [row for key in keys if key in t.services for row in t.services[key].values()]
+            found = yield from tags_by_service((row.service, row.tags) for row in rows)
+        else:
+            groups = list(t.alike_instances) if readable else []
+            found = yield from tags_by_service((name, tags) for name, tags, _ in groups)
         return QueryResult(index, found, watch)
 
     def typical_names(self) -> Steps[QueryResult[list[str]]]:
@@ -301,9 +306,12 @@ class CatalogQueries:
         return QueryResult(index, rows, watch)
 
     def neighbourhood(
-        self, names: Iterable[str], related_to: str, *, readable: bool
+        self, names: Iterable[str], related_to: str, *, readable: bool, may_thin_out: bool
     ) -> Steps[QueryResult[list[CheckServiceNode]]]:
-        """Returns the part of `service_dump` that `ServiceDumpRequest` describes by these two fields."""
+        """Returns the part of `service_dump` that `ServiceDumpRequest` describes by these two fields.
+
+        With `may_thin_out`, one instance stands for those alike. No filter or rule for nodes may remove it.
+        """
         t = self._tables()
         index, watch = self._index_and_watch((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
         groups: list[Iterable[InstanceKey]] = [
@@ -314,6 +322,8 @@ class CatalogQueries:
             groups.append(t.service_upstreams.get(related_to, ()))
             groups.append(t.service_kinds.get(API_GATEWAY, ()))
         keys = list(set().union(*groups)) if readable else []
+        if related_to and may_thin_out:
+            keys = representatives(t, keys)
         return QueryResult(index, (yield from by_node(t, [keys], instances_of)), watch)
 
     def mesh_gateways(self) -> QueryResult[list[CheckServiceNode]]:

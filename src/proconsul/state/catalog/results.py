@@ -26,7 +26,7 @@ TAGS_SORTED_MAX = 50_000
 
 
 def tags_by_service(
-    instances: Iterable[tuple[str, list[str] | None]],
+    instances: Iterable[tuple[str, Iterable[str] | None]],
 ) -> Steps[dict[str, list[str]]]:
     """Returns the union of the tags for each name among (name, tags). Names and tags are sorted."""
     unique = defaultdict[str, set[str]](set)
@@ -35,6 +35,7 @@ def tags_by_service(
         if count % ROWS_PER_STEP == 0:
             yield
     found = {}
+    count = 0
     for name in sorted(unique):
         union = list(unique.pop(name))
         if len(union) <= TAGS_SORTED_MAX:
@@ -45,7 +46,9 @@ def tags_by_service(
                 runs.append(sorted(union[start : start + TAGS_SORTED_MAX]))
                 yield
             found[name] = yield from map_rows(heapq.merge(*runs), str)
-        yield
+        if (count := count + 1 + len(union)) >= ROWS_PER_STEP:
+            count = 0
+            yield
     return found
 
 
