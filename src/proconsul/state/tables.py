@@ -4,6 +4,7 @@ Rows are immutable. Node names, service and check IDs and service names are keye
 case, as Consul's memdb indexes are.
 """
 
+from collections.abc import Hashable
 from functools import partial
 from ipaddress import IPv4Network
 from operator import attrgetter
@@ -77,6 +78,9 @@ woken by new names, because ACLs may allow another spelling of the same one."""
 type InstanceKey = tuple[str, str]
 """(node, service or check ID), both in lower case."""
 
+type Likeness = tuple[str, tuple[str, ...], Hashable]
+"""The name, the tags and the declared calls of an instance, all as they are written."""
+
 type GatewayKey = tuple[str, str, int]
 """(gateway, service, port), names in lower case."""
 
@@ -110,6 +114,7 @@ class Tables:
         """By the service's name in lower case: its instances, each with the name as it is written."""
         self.service_tags: dict[tuple[str, str | None], dict[InstanceKey, str]] = {}
         """As `service_names`, by name and tag in lower case. None stands for too many tags to index."""
+        self.alike_instances: dict[Likeness, dict[InstanceKey, None]] = {}
         self.service_addresses: dict[str, dict[InstanceKey, None]] = {}
         """By each address that an instance has of its own."""
         self.service_kinds: dict[str, dict[InstanceKey, None]] = {}
@@ -157,8 +162,8 @@ class Tables:
         """By `entry_key`."""
         self.config_kinds: dict[str, dict[tuple[str, str], None]] = {}
         """The keys of the entries by kind, without those of intentions."""
-        self.config_references: dict[str, dict[tuple[str, str], None]] = {}
-        """By the name of a service: the config entries that lead to it."""
+        self.config_references: dict[str, dict[tuple[tuple[str, str], str], None]] = {}
+        """By a service in lower case: the key of each entry that leads to it, and how that spells it."""
         self.intention_rows: dict[str, dict[str, Intention]] = {}
         """By the destination in lower case, and the row's key."""
         self.intention_sources: dict[str, dict[tuple[str, str], None]] = {}
@@ -214,6 +219,11 @@ class Tables:
         """Returns all `service-intentions` entries."""
         entries = self.config_entries.values()
         return [entry for entry in entries if isinstance(entry, ServiceIntentionsConfigEntry)]
+
+    def referring_to(self, service: str) -> list[tuple[str, str]]:
+        """Returns the keys of the config entries that lead to a service with exactly this name."""
+        references = self.config_references.get(go_lower(service), ())
+        return [key for key, spelling in references if spelling == service]
 
     def has_flag(self, key: str) -> bool:
         """Returns True if the system metadata has a value for this key."""
