@@ -22,6 +22,8 @@ STOPPED_LOOKS = 3
 """A restart takes fewer looks: one finds no invocation, and the next a new one."""
 ENABLED_UNITS = Path("/etc/systemd/system/multi-user.target.wants")
 RUNNING_UNITS = Path("/run/systemd/units")
+PAUSED_BY_UPGRADE = Path("/run/proconsul-firewall.paused-by-dpkg")
+"""The package's scripts stop the firewall's unit for as long as apt works, which can be many minutes."""
 _PREFIX = "proconsul-"
 _FIREWALL = f"{_PREFIX}firewall.service"
 """It is not enabled, because the agent's unit starts it."""
@@ -50,7 +52,9 @@ class LocalFaults:
 
     def look(self) -> str:
         """Returns the value of the tag."""
-        units = {_FIREWALL, *(path.name for path in ENABLED_UNITS.glob(f"{_PREFIX}*.service"))}
+        units = {path.name for path in ENABLED_UNITS.glob(f"{_PREFIX}*.service")}
+        if _needs_firewall_unit():
+            units.add(_FIREWALL)
         before = self._invocations
         self._invocations = {unit: _invocation(unit) for unit in units}
         self._missed = Counter(
@@ -68,6 +72,12 @@ class LocalFaults:
         if any(closed_upstreams.FILE.parent.glob(f"{closed_upstreams.MISSING_PREFIX}*")):
             faults.add(NO_RULES)
         return ",".join(sorted(faults))
+
+
+def _needs_firewall_unit() -> bool:
+    """Without rules it has nothing to restore, and in a container it may be unable to run."""
+    has_rules = closed_upstreams.FILE.with_name(closed_upstreams.IN_USE).exists()
+    return has_rules and not PAUSED_BY_UPGRADE.exists()
 
 
 def _invocation(unit: str) -> str:

@@ -9,6 +9,8 @@ from pathlib import Path
 FILE = Path("/run/proconsul-firewall/closed-upstreams")
 MISSING_PREFIX = "missing-"
 """Beside `FILE`, an empty file with this prefix stands for each table that could not be installed."""
+IN_USE = "in-use"
+"""Beside `FILE`, this empty file says that the machine has had or needed a table since its boot."""
 VARIABLE = "PROCONSUL_GUARDED_INSTANCE"
 """It is no flag, because the previous release must be able to run with our units after a failed upgrade."""
 NODE_KEY = "guarded_instance"

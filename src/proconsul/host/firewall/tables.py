@@ -44,12 +44,15 @@ def state_directory() -> Path:
     return directory
 
 
-def install(table: FirewallTable) -> None:
-    """Replaces a table unless it is in force, and then removes its old chain. After a failure, that stays."""
+def install(table: FirewallTable, *, is_required: bool = False) -> None:
+    """Replaces a table unless it is in force, and then removes its old chain. After a failure, that stays.
+
+    A machine may run without nftables. There, the agent reports a missing table only if it `is_required`.
+    """
     old_chain = OLD_CHAINS.get(table.name)
     with host.locked(state_directory()):
         if _is_unchanged(table):
-            _missing_note(table.name).unlink(missing_ok=True)
+            _tell_agent(table.name, is_missing=False)
             return
         listing = ""
         if table.body:
@@ -58,8 +61,9 @@ def install(table: FirewallTable) -> None:
             except CommandError, OSError:
                 if old_chain:
                     old_chains.keep(old_chain)
-                if not (old_chain and old_chains.is_in_force(old_chain)):
-                    _missing_note(table.name).touch()
+                is_covered = bool(old_chain and old_chains.is_in_force(old_chain))
+                is_missing = not is_covered and (is_required or is_available())
+                _tell_agent(table.name, is_missing=is_missing)
                 raise
         else:
             with suppress(CommandError, OSError):  # Without a working nft, there is no table.
@@ -139,12 +143,18 @@ def _load(name: str, script: str, expected: str = "") -> str:
 
 def _save(name: str, record: TableRecord) -> None:
     atomic_file.replace(state_directory() / name, msgspec.json.encode(record).decode())
-    _missing_note(name).unlink(missing_ok=True)
+    _tell_agent(name, is_missing=False, is_loaded=bool(record.listing))
 
 
-def _missing_note(name: str) -> Path:
-    """It makes the agent report the missing table. After a failed `restore`, the watcher calls `install`."""
-    return state_directory().with_name(closed_upstreams.MISSING_PREFIX + name)
+def _tell_agent(name: str, *, is_missing: bool, is_loaded: bool = False) -> None:
+    """Updates the files from which it reports faults. After a failed `restore`, the watcher calls `install`."""
+    note = state_directory().with_name(closed_upstreams.MISSING_PREFIX + name)
+    if is_missing:
+        note.touch()
+    else:
+        note.unlink(missing_ok=True)
+    if is_missing or is_loaded:
+        note.with_name(closed_upstreams.IN_USE).touch()
 
 
 def _listing(name: str) -> str:

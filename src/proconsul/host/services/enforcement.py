@@ -111,8 +111,10 @@ def enforce(folder: Path, planned: Sequence[GuardedInstance] = ()) -> None:
     with locked(folder / "tokens"):
         _upgrade_files(folder)
         instances = read_all(folder)
+        # A planned instance is not added without its rules, so it leaves nothing unguarded.
+        is_required = bool(guards_for(instances).callers or declared.read_addresses())
         try:
-            tables.install(table_for([*instances, *planned]))
+            tables.install(table_for([*instances, *planned]), is_required=is_required)
         except CommandError, OSError:
             is_spared = _upgrade_note().exists() or has_old_chains()
             _close_upstreams(() if is_spared else instances)

@@ -27,8 +27,10 @@ class Systemd:
         self.directory = directory
         self._serials = count()
         for unit in UNITS:
-            (directory / f"{unit}.service").touch()
+            if unit != texts.FIREWALL_UNIT:
+                (directory / f"{unit}.service").touch()
             self.start(unit)
+        (directory / closed_upstreams.IN_USE).touch()
 
     def start(self, unit: str) -> None:
         self.stop(unit)
@@ -42,6 +44,7 @@ class Systemd:
 def systemd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Systemd:
     monkeypatch.setattr(local_faults, "ENABLED_UNITS", tmp_path)
     monkeypatch.setattr(local_faults, "RUNNING_UNITS", tmp_path)
+    monkeypatch.setattr(local_faults, "PAUSED_BY_UPGRADE", tmp_path / "paused")
     monkeypatch.setattr(closed_upstreams, "FILE", tmp_path / "closed")
     return Systemd(tmp_path)
 
@@ -79,6 +82,16 @@ def test_a_restart_and_a_disabled_unit_are_no_fault_but_a_crash_loop_is(systemd:
         systemd.start("proconsul-ssh")
         tags.append(faults.look())
     assert tags == [""] * 8 + ["ssh"] * 2
+
+
+def test_the_firewalls_unit_may_stop_during_an_upgrade_or_without_rules(systemd: Systemd) -> None:
+    faults = LocalFaults()
+    systemd.stop(texts.FIREWALL_UNIT)
+    local_faults.PAUSED_BY_UPGRADE.touch()
+    assert [faults.look() for _ in range(4)] == [""] * 4
+    local_faults.PAUSED_BY_UPGRADE.unlink()
+    (systemd.directory / closed_upstreams.IN_USE).unlink()
+    assert [faults.look() for _ in range(4)] == [""] * 4
 
 
 def test_a_missing_table_is_an_alert(systemd: Systemd) -> None:

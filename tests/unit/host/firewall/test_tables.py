@@ -85,20 +85,37 @@ def test_an_outdated_copy_that_is_loaded_during_a_repair_is_not_taken_for_our_ta
     assert firewall.tables == installed
 
 
+def notes_for_the_agent() -> set[str]:
+    names = {path.name for path in closed_upstreams.FILE.parent.iterdir()}
+    return names - {closed_upstreams.FILE.name, tables.state_directory().name}
+
+
 def test_the_agent_is_told_of_a_table_while_it_cannot_be_installed(
     tmp_path: Path, firewall: FakeFirewall
 ) -> None:
-    def missing() -> list[str]:
-        notes = closed_upstreams.FILE.parent.glob(f"{closed_upstreams.MISSING_PREFIX}*")
-        return [path.name for path in notes]
-
     add(tmp_path, WEB)
     firewall.has_nft = False
     fail_to_enforce(tmp_path)
-    assert missing() == ["missing-proconsul_services"]
+    assert notes_for_the_agent() == {"in-use", "missing-proconsul_services"}
     firewall.has_nft = True
     enforcement.enforce(tmp_path)
-    assert missing() == []
+    assert notes_for_the_agent() == {"in-use"}
+
+
+def test_a_machine_that_guards_no_service_needs_no_nftables(
+    tmp_path: Path, firewall: FakeFirewall
+) -> None:
+    firewall.has_nft = False
+    add(tmp_path, replace(WEB, name="open", id="open"), "*")
+    table = agent_ports.table_for(Addresses(http=(("127.0.0.1", 8500),)))
+    with pytest.raises(FileNotFoundError):
+        tables.install(table)
+    with pytest.raises(FileNotFoundError):
+        enforcement.enforce(tmp_path, [enforcement.GuardedInstance(WEB, AllowedUsers())])
+    assert notes_for_the_agent() == set()
+    firewall.has_nft = True
+    tables.install(table)
+    assert notes_for_the_agent() == {"in-use"}
 
 
 def test_only_guarded_upstreams_stay_closed_while_there_is_no_firewall(
