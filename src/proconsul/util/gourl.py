@@ -11,6 +11,7 @@ from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 from proconsul.util.address import host_port, is_ip
 
+LOOPBACK_NETWORKS = "127.0.0.0/8", "::1"
 _PORTS = {"http": 80, "https": 443}
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 _CREDENTIALS = re.compile(r"^( *\w+://)([^/?#]*)(?=@)")
@@ -37,12 +38,16 @@ class Url(NamedTuple):
         return f"{self.scheme}://{self.authority}{self.target}"
 
 
+def with_escaped_credentials(url: str) -> str:
+    """Returns the URL for `urlsplit`, which takes brackets in a password for those of an IPv6 address."""
+    return _CREDENTIALS.sub(lambda found: found[1] + quote(found[2], safe="%:"), url)
+
+
 def parse_url(text: str) -> Url:
     """Parses a URL. A port without a host means this machine. Raises ValueError."""
     if _CONTROL.search(text):
         raise ValueError("invalid control character in URL")
-    # `urlsplit` would take brackets in a password for those of an IPv6 address.
-    text = _CREDENTIALS.sub(lambda found: found[1] + quote(found[2], safe="%:"), text)
+    text = with_escaped_credentials(text)
     parts = urlsplit(text)
     userinfo, has_user, authority = parts.netloc.rpartition("@")
     if parts.scheme not in _PORTS or not authority or parts.port == 0:
@@ -87,7 +92,7 @@ def proxy_for(url: Url, environment: Mapping[str, str]) -> Url | None:
     name = f"{url.scheme.upper()}_PROXY"
     if not (proxy := variable(name)) or url.host == "localhost":
         return None
-    patterns = ["127.0.0.0/8", "::1", *variable("NO_PROXY").lower().split(",")]
+    patterns = [*LOOPBACK_NETWORKS, *variable("NO_PROXY").lower().split(",")]
     if any(_matches(pattern.strip(), url) for pattern in patterns):
         return None
     with suppress(ValueError):

@@ -11,6 +11,7 @@ import signal
 import ssl
 import sys
 import time
+import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, override
@@ -37,6 +38,7 @@ from proconsul.diagnostics.alerts.responses import (
     refusal_in,
 )
 from proconsul.net import trust
+from proconsul.util.gourl import LOOPBACK_NETWORKS, with_escaped_credentials
 
 BODY_S = 3.0
 """How long the body of a response is read. After that, its status counts."""
@@ -160,6 +162,16 @@ def _trust_like_other_clients() -> None:
     os.environ["REQUESTS_CA_BUNDLE"] = trust.authorities_file(authorities)
 
 
+def _use_proxies_like_other_clients() -> None:
+    """Loopback is reached directly, and a proxy's password may have brackets. Lower-case names prevail."""
+    proxies = urllib.request.getproxies_environment()
+    if (direct := proxies.pop("no", "")) != "*":
+        os.environ["no_proxy"] = ",".join(("localhost", *LOOPBACK_NETWORKS, direct))
+    for scheme, url in proxies.items():
+        with_scheme = url if "://" in url else f"http://{url}"
+        os.environ[f"{scheme}_proxy"] = with_escaped_credentials(with_scheme)
+
+
 def main() -> None:
     """Runs the job on standard input, and writes its outcome as the last line."""
     job = msgspec.json.decode(sys.stdin.buffer.read(), type=DeliveryJob)
@@ -168,6 +180,7 @@ def main() -> None:
         resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     if job.message:
         _trust_like_other_clients()
+        _use_proxies_like_other_clients()
     sys.stdout.buffer.write(b"\n" + msgspec.json.encode(deliver(job)) + b"\n")
 
 

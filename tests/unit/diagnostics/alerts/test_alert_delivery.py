@@ -405,3 +405,18 @@ def test_a_mistake_in_the_settings_is_refused_without_the_url(
     with pytest.raises(ConfigError) as raised:
         _load(tmp_path, settings)
     assert SECRET not in str(raised.value)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("is_proxied", [True, False])
+async def test_messages_and_the_heartbeat_use_a_proxy_alike(
+    is_proxied: bool, receiver: AlertReceiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The receiver also stands in for the proxy, which gets whole URLs."""
+    for name in ("http_proxy", "no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("HTTP_PROXY", f"http://ada:p[w@{receiver.address}")
+    host = "chat.invalid" if is_proxied else receiver.address
+    await client(f"json://{host}/a").send(hostile_message())
+    await client(f"http://{host}/a").beat()
+    assert receiver.count("http://chat.invalid/a" if is_proxied else "/a") == 2
