@@ -1,5 +1,6 @@
 """An idle machine writes next to nothing (docs/design/consensus.md). `bench.disk_wear` measures the bytes."""
 
+import asyncio
 import json
 import logging.handlers
 import signal
@@ -8,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.server.scheduled_snapshots import schedule
 from tests.sim.federation.layouts import hub_and_branch, one_server, starts_from, three_servers
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
@@ -180,3 +182,22 @@ def test_the_polls_of_a_lone_server_do_not_pile_up(federation: Federation) -> No
     federation.sleep(70)
     assert s1.agent.core.lan.stats()["query_queue"] == "0"
     assert int(s1.agent.core.lan.stats()["query_time"]) > 1
+
+
+@pytest.mark.nightly
+@starts_from(one_server)
+def test_a_server_that_was_off_overnight_has_time_for_its_overdue_snapshot(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    s1 = federation["s1"]
+    schedule_snapshots(s1)
+    federation.sleep(10)
+    s1.power_off()
+    s1.clock_offset_s += 12 * HOUR_S
+    monkeypatch.setattr(schedule, "run_job", lambda _: asyncio.sleep(HOUR_S))
+    s1.power_on()
+    federation.until(s1.is_ready)
+    federation.sleep(20)
+    assert "snapshots-overdue" not in s1.try_run("federation status").output
+    federation.sleep(schedule.CATCH_UP_S)
+    assert "snapshots-overdue" in s1.try_run("federation status").output

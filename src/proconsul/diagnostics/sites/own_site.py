@@ -293,7 +293,11 @@ class OwnSite:
         problems = (row.problem for row in self._certificates.report() if row.problem)
         found += (replace(received(problem, here), node=node) for problem in problems)
         if context.is_leader:
-            found += missed_snapshots(self._parts.snapshots.report())
+            snapshots = self._parts.snapshots
+            if (report := snapshots.report()) and (
+                report.failures or not snapshots.is_catching_up()
+            ):
+                found += missed_snapshots(report)
             for member in self._parts.network.gossip.lan.members():
                 if (tag := member.tags.get(FAULTS_TAG)) and member.status is MemberStatus.ALIVE:
                     found += announced_faults(here, plain_name(member.name), tag)

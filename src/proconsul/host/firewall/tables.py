@@ -147,7 +147,7 @@ def _save(name: str, record: TableRecord) -> None:
 
 
 def _tell_agent(name: str, *, is_missing: bool, is_loaded: bool = False) -> None:
-    """Updates the files from which it reports faults. After a failed `restore`, the watcher calls `install`."""
+    """Updates the files that the agent reads. After a failed `restore`, the watcher calls `install`."""
     note = state_directory().with_name(closed_upstreams.MISSING_PREFIX + name)
     if is_missing:
         note.touch()

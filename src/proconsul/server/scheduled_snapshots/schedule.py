@@ -37,6 +37,8 @@ CHECK_S = 5.0
 """How often the leader looks at the wall clock, which may jump."""
 RETRY_S_MIN = 10.0
 RETRY_S_MAX = 300.0
+CATCH_UP_S = 300.0
+"""The time in which a new leader takes the snapshot that fell due while its datacenter was switched off."""
 CLOCK_SKEW_S = 60.0
 UNCHANGED_S_MAX = 86400.0
 """An unchanged state is saved this often, since its last file may get lost or damaged."""
@@ -120,6 +122,8 @@ class ScheduledSnapshots:
         self._restores = 0
         self._retry_at = 0.0
         """On the event loop's clock."""
+        self._leading_since = 0.0
+        """On the same clock."""
 
     def subsystem(self) -> Subsystem:
         """Returns the leader routine."""
@@ -164,6 +168,11 @@ class ScheduledSnapshots:
             keeps_versions=self._versioned == schedule.location,
         )
 
+    def is_catching_up(self) -> bool:
+        """Returns True if this leader is too new to be blamed for the age of the last snapshot."""
+        is_new = asyncio.get_running_loop().time() - self._leading_since < CATCH_UP_S
+        return is_new or self._term != self._raft.stats()["term"]
+
     def _now_s(self) -> float:
         return self._context.unix_ns() / 1e9
 
@@ -207,6 +216,7 @@ class ScheduledSnapshots:
             self._state = replace(self._state, is_restored=True)
         self._retry_at = 0.0
         clock = asyncio.get_running_loop().time
+        self._leading_since = clock()
         while True:
             if not self._schedule.enabled:
                 await self._changed.wait(self._schedule.interval_s)
