@@ -252,6 +252,34 @@ def test_after_a_promotion_only_the_new_primary_alerts(federation: Federation) -
 
 
 @pytest.mark.nightly
+@starts_from(shops_and_ship)
+def test_after_a_forced_promotion_the_former_primarys_return_ends_its_problems(
+    federation: Federation,
+) -> None:
+    with receiving() as receiver:
+        for name in ("s1", "v1"):
+            configure(federation[name], receiver)
+        federation.set_relays("dc1", "dc4")
+        set_device(federation["t1"], "critical")
+        assert news(federation, receiver, 100) == ["Problem: in dc2, plc is down"]
+        switch(federation, "dc1", on=False)
+        set_device(federation["t1"], "passing")
+        federation.until(lambda: federation.promote("dc4", force=True))
+        assert news(federation, receiver, 200) == ["Problem: dc1 does not report"]
+        switch(federation, "dc1", on=True)
+        federation.sleep(300)
+        lines = [
+            line for _, body in receiver.accepted if body for line in body["message"].split("\n")
+        ]
+        assert sorted(line for line in lines if line.startswith(("Problem", "Ended"))) == [
+            "Ended: dc1 does not report",
+            "Ended: in dc2, plc is down",
+            "Problem: dc1 does not report",
+            "Problem: in dc2, plc is down",
+        ]
+
+
+@pytest.mark.nightly
 def test_a_new_leader_repeats_the_open_problems_and_a_server_without_receivers_is_a_finding(
     federation: Federation,
 ) -> None:
