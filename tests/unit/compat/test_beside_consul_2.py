@@ -101,6 +101,25 @@ def test_it_may_join_a_state_that_has_only_its_fields() -> None:
     assert "ECDHCurves" in str(run_to_completion(unshareable(tables, CONSUL_2_0_4)))
 
 
+def sent_by_raft(server: Server, stored: bytes, *, was_ours: bool = False) -> bytes:
+    peers = _RaftPeers("dc1", server.router, None, lambda _: was_ours)  # type: ignore[arg-type]
+    with peers.adapt_snapshot("i2", io.BytesIO(stored)) as file:
+        return file.read()
+
+
+@pytest.mark.parametrize("entry", [INTENTIONS, CERTIFICATE])
+def test_an_unknown_server_waits_for_a_snapshot_that_would_hide_rows(entry: dict[str, Any]) -> None:
+    server = Server()
+    run_blocking(server.set_metadata(FORMAT_KEY, FORMAT_ENTRIES))
+    server.write(ENTRIES[0])
+    assert sent_by_raft(server, stored := b"".join(server.fsm.snapshot())) == stored
+    server.write(entry)
+    stored = b"".join(server.fsm.snapshot())
+    with pytest.raises(ProconsulError, match="gossip does not know"):
+        sent_by_raft(server, stored)
+    assert sent_by_raft(server, stored, was_ours=True) == stored
+
+
 @pytest.mark.parametrize(
     ("release", "is_real"), [(CONSUL_2_0_4, True), (CONSUL_1_16, False), (THIS_BUILD, False)]
 )
@@ -108,9 +127,7 @@ def test_only_it_gets_the_real_rows_in_a_snapshot_of_raft(release: Release, is_r
     server = with_later_entries()
     server.run_beside(release)
     stored = b"".join(server.fsm.snapshot())
-    peers = _RaftPeers("dc1", server.router, None)  # type: ignore[arg-type]
-    with peers.adapt_snapshot("i2", io.BytesIO(stored)) as file:
-        sent = file.read()
+    sent = sent_by_raft(server, stored)
     paths = {leaf.path for leaf in leaves(sent)}
     assert (CONTAINS in paths) == ("file-system-certificate.Name" in paths) == is_real
     assert (b"dropped-" not in sent) == is_real
@@ -197,3 +214,16 @@ def test_only_it_gets_the_real_rows_as_a_client(builds: list[str], is_real: bool
     assert bool(read(methods.INTENTION_MATCH, request).matches[0][0].permissions) == is_real
     gateway = read(methods.CONFIG_ENTRY_GET, m.ConfigEntryQuery(kind="api-gateway", name="edge"))
     assert bool(gateway.entry) == is_real
+
+
+@pytest.mark.parametrize("follower", [{"build": "2.0.4:"}, {"build": "1.16.4:", "proconsul": "1"}])
+@pytest.mark.parametrize("client", ["2.0.4", "1.16.4"])
+def test_a_server_may_forward_the_read_of_any_agent(follower: dict[str, str], client: str) -> None:
+    members = [
+        Member("s2", ("10.0.0.2", 8301), {"role": "consul", **follower}, MemberStatus.ALIVE),
+        Member("c1", ("10.0.0.8", 8301), {"role": "node", "build": "2.0.4:"}, MemberStatus.ALIVE),
+        Member("c2", ("10.0.0.9", 8301), {"role": "node", "build": client}, MemberStatus.ALIVE),
+    ]
+    callers = ConsulCallers(Server().router, lambda: members)
+    assert callers.agent_at(("10.0.0.2", 1)) is consul_release(client)
+    assert callers.agent_at(("10.0.0.8", 1)) is CONSUL_2_0_4

@@ -27,7 +27,7 @@ from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scheduler import start_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.capabilities.replicas import ReplicaTracker
-from proconsul.server.capabilities.snapshot_forms import rewritten_for
+from proconsul.server.capabilities.snapshot_forms import for_unknown_reader, rewritten_for
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import ServerContext
 from proconsul.server.fsm import RaftFsm
@@ -90,7 +90,12 @@ class ConsensusParts:
     def _raft_node(
         self, config: ServerConfig, metrics: Metrics, fsm: RaftFsm, cycles: Cycles
     ) -> RaftNode:
-        peers = _RaftPeers(config.identity.datacenter, self.router, self.direct)
+        peers = _RaftPeers(
+            config.identity.datacenter,
+            self.router,
+            self.direct,
+            lambda server_id: self.context.replicas.remembered.get(server_id) is not None,
+        )
         events = cycles.events
         return RaftNode(
             config=NodeConfig(
@@ -138,7 +143,11 @@ class RaftDisk:
 class _RaftPeers:
     """Gives Raft what the router knows about the servers of this datacenter."""
 
-    def __init__(self, datacenter: str, router: Router, direct: DirectDialer) -> None:
+    def __init__(
+        self, datacenter: str, router: Router, direct: DirectDialer, was_ours: Callable[[str], bool]
+    ) -> None:
+        """`was_ours(id)` returns True if that server ran proconsul when it was last seen."""
+        self._was_ours = was_ours
         self._datacenter = datacenter
         self._router = router
         self._direct = direct
@@ -151,8 +160,9 @@ class _RaftPeers:
 
     def adapt_snapshot(self, server_id: str, state: BinaryIO) -> BinaryIO:
         """Returns the form of a snapshot that this server must install. It blocks."""
-        known = self._known(server_id)
-        return rewritten_for(known.release, state) if known else state
+        if known := self._known(server_id):
+            return rewritten_for(known.release, state)
+        return state if self._was_ours(server_id) else for_unknown_reader(state)
 
     def _known(self, server_id: str | None) -> ServerMeta | None:
         return next((s for s in self._router.servers(self._datacenter) if s.id == server_id), None)

@@ -29,12 +29,15 @@ class ConsulCallers:
         self._lan_members = lan_members
 
     def agent_at(self, source: tuple[str, int] | None) -> Release:
-        """Returns the release of the agents in this datacenter that have the caller's IP address."""
-        return _credited(
-            "" if "proconsul" in member.tags else version_in(member.tags)
-            for member in self._lan_members()
-            if source and member.address[0] == source[0] and member.status is not MemberStatus.LEFT
-        )
+        """Returns the release of the agents in this datacenter whose reads may come from this address.
+
+        A server forwards reads to its leader, so it stands for every agent of Consul.
+        """
+        members = [row for row in self._lan_members() if row.status is not MemberStatus.LEFT]
+        callers = [row for row in members if source and row.address[0] == source[0]]
+        if any(row.tags.get("role") == "consul" for row in callers):
+            callers = [row for row in members if "proconsul" not in row.tags]
+        return _credited("" if "proconsul" in row.tags else version_in(row.tags) for row in callers)
 
     def secondary(self, kinds: Set[str]) -> Release:
         """Returns the release of a secondary's leader that asks for these kinds of config entries.
