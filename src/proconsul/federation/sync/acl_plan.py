@@ -64,10 +64,13 @@ class AclPlanner:
             rows = []
             for key in difference.keys(kind):
                 received = difference.received[kind].rows.get(key)
+                local = difference.local[kind].rows.get(key)
                 row = received and decode_acl(kind, received)
                 if row and not (kind is RowKind.TOKENS and self._has_ended(row, difference)):
-                    rows.append(row)
-                elif key in difference.local[kind].rows and not row:
+                    # 0.5.0 encodes empty variables of templates otherwise, so equal rows can differ.
+                    if not (local and decode_acl(kind, local) == row):
+                        rows.append(row)
+                elif local and not row:
                     gone.append(key.removeprefix(kind.prefix))
                 yield
             _delete(plan, commands, gone + commands.superseded(rows))

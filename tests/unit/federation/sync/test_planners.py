@@ -8,7 +8,12 @@ import pytest
 from msgspec import Raw
 
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
-from proconsul.domain.acl.types import TOKEN_ANONYMOUS_ID, ACLToken
+from proconsul.domain.acl.types import (
+    TOKEN_ANONYMOUS_ID,
+    ACLTemplatedPolicy,
+    ACLTemplateVariables,
+    ACLToken,
+)
 from proconsul.domain.base import encode, raw_bytes, raw_time
 from proconsul.domain.enrolment.grants import branch_mark
 from proconsul.domain.federation.sync import RowKind
@@ -231,3 +236,17 @@ async def test_an_intention_is_deleted_before_another_one_takes_its_services(
     old = replace(SINGLE, id=ID.replace("a", "b"), action=action)
     plan = planned(planner_of(await leader_with()), [old], [SINGLE])
     assert [command.deleted for command in plan.commands] == [(f"web => db ({shown})",), ()]
+
+
+async def test_a_token_that_only_its_encoding_tells_apart_is_not_written_again() -> None:
+    """A primary of 0.5.0 sends the empty variables that a leader of ours has stored there."""
+    token = replace(TOKEN, templated_policies=[ACLTemplatedPolicy("builtin/dns")])
+    received = token_rows(token)
+    as_nil = b"TemplateVariables\xc0"
+    empty = b"TemplateVariables" + encode(ACLTemplateVariables())
+    local = {key: value.replace(empty, as_nil) for key, value in received.items()}
+    assert local != received
+    planner = AclPlanner(await leader_with())
+    assert not run_to_completion(planner.plan(difference(local, received))).commands
+    edited = token_rows(replace(token, description="edited"))
+    assert run_to_completion(planner.plan(difference(local, edited))).commands
