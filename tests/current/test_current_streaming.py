@@ -16,9 +16,15 @@ from proconsul.dev.spec import AclSpec, DatacenterSpec, WorldSpec
 from proconsul.dev.world import World
 from proconsul.testing.worlds import Worlds
 from tests.e2e.deployments import CONFIG, CURRENT, OURS, THEIRS
-from tests.interop.agent_support import Agents, current, ready, until
+from tests.interop.agent_support import Agents, current, ready, until, version_of
 from tests.interop.quorum_support import MixedQuorum
-from tests.support.streaming_samples import RECORDING, assert_same_events, record
+from tests.support.streaming_samples import (
+    LATER_RECORDING,
+    RECORDING,
+    assert_same_events,
+    record,
+    record_later,
+)
 
 pytestmark = [
     pytest.mark.netns,
@@ -44,6 +50,22 @@ async def test_rows_are_encoded_as_consul_does(tmp_path: Path) -> None:
         RECORDING.write_text(json.dumps(recording, indent=1) + "\n")
     for kind, recorded in recording.items():
         assert_same_events(kind, recorded)
+
+
+async def test_later_fields_are_encoded_as_consul_2_does(tmp_path: Path) -> None:
+    if version_of(current()) < (2, 0):
+        pytest.skip("this Consul lacks the later fields")
+    agents = Agents(tmp_path)
+    try:
+        server = ready(agents.server(current(), "s1"))
+        recording = await record_later((server.address, 8300), server.put)
+    finally:
+        agents.close()
+    if os.environ.get("PROCONSUL_RECORD"):
+        LATER_RECORDING.write_text(json.dumps(recording, indent=1) + "\n")
+    for kind, rows in recording.items():
+        for recorded in rows:
+            assert_same_events(kind, recorded)
 
 
 def test_each_program_takes_the_leadership_from_the_other(tmp_path: Path) -> None:

@@ -23,11 +23,13 @@ from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.util.errors import WireError
 from proconsul.wire.netrpc import encode_request, response_decoder
 from proconsul.wire.proto_rows import fields_by_key
+from tests.support import later_rows
 from tests.support.edge_samples import GATEWAY, HTTP_ROUTE, TCP_ROUTE, inline_certificate
 from tests.support.grpc_support import connected
 from tests.support.protobuf_wire import read_fields
 
 RECORDING = Path(__file__).parents[1] / "golden/streaming/events.json"
+LATER_RECORDING = RECORDING.with_name("events-2.0.4.json")
 
 _LIMITS = {"MaxConnections": 1, "MaxPendingRequests": 2, "MaxConcurrentRequests": 3}
 _OUTLIERS = {"PassiveHealthCheck": {"Interval": "1.5s", "MaxFailures": 4, "EnforcingConsecutive5xx": 5,
@@ -200,6 +202,46 @@ async def record(
                 if kind not in _NAMED or _entries(response) == _entries(await read()):
                     break
             recording[kind] = {"rpc": response.hex(), "events": [event.hex() for event in events]}
+    return recording
+
+
+LATER_KINDS = ("mesh", "jwt-provider", "api-gateway", "http-route", "tcp-route")
+_NORMALIZATIONS = [
+    {"PathWithEscapedSlashesAction": slashes, "HeadersWithUnderscoresAction": underscores}
+    for slashes, underscores in (
+        ("KEEP_UNCHANGED", "ALLOW"),
+        ("UNESCAPE_AND_REDIRECT", ""),
+        ("UNESCAPE_AND_FORWARD", "REJECT_REQUEST"),
+    )
+]
+
+
+async def record_later(address: tuple[str, int], put: Callable[[str, Any], Any]) -> dict[str, Any]:
+    """Fills a server of Consul 2.0.4. Returns lists like the values of `record`, for its later fields."""
+    for entry in later_rows.ENTRIES:
+        put("/v1/config", entry)
+    recording: dict[str, Any] = {}
+    async with connected(address) as client:
+
+        async def note(kind: str) -> None:
+            while (
+                True
+            ):  # Statuses may still change, and Consul reuses a subscription's rows for 10 s.
+                response = await _rpc(address, "ConfigEntry.List", Kind=kind)
+                (entry,) = _entries(response)
+                _, events = await client.snapshot(await client.subscribe(KINDS[kind], entry.name))
+                if f".11.2.4.2={entry.modify_index}" in _leaves(events[-1]):
+                    break
+                await asyncio.sleep(0.5)
+            recording.setdefault(kind, []).append(
+                {"rpc": response.hex(), "events": [events[-1].hex()]}
+            )
+
+        for kind in LATER_KINDS:
+            await note(kind)
+        for row in _NORMALIZATIONS:
+            put("/v1/config", {"Kind": "mesh", "HTTP": {"Incoming": {"RequestNormalization": row}}})
+            await note("mesh")
     return recording
 
 

@@ -168,10 +168,56 @@ class TLS(_message.Message):
     def __init__(self, tls_min_version: _Optional[str] = ..., tls_max_version: _Optional[str] = ..., cipher_suites: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class MeshHTTP(_message.Message):
-    __slots__ = ("sanitize_x_forwarded_client_cert",)
+    __slots__ = ("sanitize_x_forwarded_client_cert", "incoming")
     SANITIZE_X_FORWARDED_CLIENT_CERT_FIELD_NUMBER: _ClassVar[int]
+    INCOMING_FIELD_NUMBER: _ClassVar[int]
     sanitize_x_forwarded_client_cert: bool
-    def __init__(self, sanitize_x_forwarded_client_cert: _Optional[bool] = ...) -> None: ...
+    incoming: IncomingHTTP
+    def __init__(self, sanitize_x_forwarded_client_cert: _Optional[bool] = ..., incoming: _Optional[_Union[IncomingHTTP, _Mapping]] = ...) -> None: ...
+
+class IncomingHTTP(_message.Message):
+    __slots__ = ("request_normalization",)
+    REQUEST_NORMALIZATION_FIELD_NUMBER: _ClassVar[int]
+    request_normalization: Normalization
+    def __init__(self, request_normalization: _Optional[_Union[Normalization, _Mapping]] = ...) -> None: ...
+
+class Normalization(_message.Message):
+    __slots__ = ("insecure_disable_path_normalization", "merge_slashes", "path_with_escaped_slashes_action", "headers_with_underscores_action")
+    class Slashes(_message.Message):
+        __slots__ = ()
+        class Action(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+            __slots__ = ()
+            IMPLEMENTATION_SPECIFIC_DEFAULT: _ClassVar[Normalization.Slashes.Action]
+            KEEP_UNCHANGED: _ClassVar[Normalization.Slashes.Action]
+            REJECT_REQUEST: _ClassVar[Normalization.Slashes.Action]
+            UNESCAPE_AND_REDIRECT: _ClassVar[Normalization.Slashes.Action]
+            UNESCAPE_AND_FORWARD: _ClassVar[Normalization.Slashes.Action]
+        IMPLEMENTATION_SPECIFIC_DEFAULT: Normalization.Slashes.Action
+        KEEP_UNCHANGED: Normalization.Slashes.Action
+        REJECT_REQUEST: Normalization.Slashes.Action
+        UNESCAPE_AND_REDIRECT: Normalization.Slashes.Action
+        UNESCAPE_AND_FORWARD: Normalization.Slashes.Action
+        def __init__(self) -> None: ...
+    class Underscores(_message.Message):
+        __slots__ = ()
+        class Action(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+            __slots__ = ()
+            ALLOW: _ClassVar[Normalization.Underscores.Action]
+            REJECT_REQUEST: _ClassVar[Normalization.Underscores.Action]
+            DROP_HEADER: _ClassVar[Normalization.Underscores.Action]
+        ALLOW: Normalization.Underscores.Action
+        REJECT_REQUEST: Normalization.Underscores.Action
+        DROP_HEADER: Normalization.Underscores.Action
+        def __init__(self) -> None: ...
+    INSECURE_DISABLE_PATH_NORMALIZATION_FIELD_NUMBER: _ClassVar[int]
+    MERGE_SLASHES_FIELD_NUMBER: _ClassVar[int]
+    PATH_WITH_ESCAPED_SLASHES_ACTION_FIELD_NUMBER: _ClassVar[int]
+    HEADERS_WITH_UNDERSCORES_ACTION_FIELD_NUMBER: _ClassVar[int]
+    insecure_disable_path_normalization: bool
+    merge_slashes: bool
+    path_with_escaped_slashes_action: Normalization.Slashes.Action
+    headers_with_underscores_action: Normalization.Underscores.Action
+    def __init__(self, insecure_disable_path_normalization: _Optional[bool] = ..., merge_slashes: _Optional[bool] = ..., path_with_escaped_slashes_action: _Optional[_Union[Normalization.Slashes.Action, str]] = ..., headers_with_underscores_action: _Optional[_Union[Normalization.Underscores.Action, str]] = ...) -> None: ...
 
 class MeshPeering(_message.Message):
     __slots__ = ("peer_through_mesh_gateways",)
@@ -356,34 +402,12 @@ class IngressGateway(_message.Message):
     META_FIELD_NUMBER: _ClassVar[int]
     DEFAULTS_FIELD_NUMBER: _ClassVar[int]
     HASH_FIELD_NUMBER: _ClassVar[int]
-    tls: IngressTLS
+    tls: _edge_pb2.GatewayTLS
     listeners: _containers.RepeatedCompositeFieldContainer[IngressListener]
     meta: _containers.ScalarMap[str, str]
     defaults: IngressDefaults
     hash: int
-    def __init__(self, tls: _Optional[_Union[IngressTLS, _Mapping]] = ..., listeners: _Optional[_Iterable[_Union[IngressListener, _Mapping]]] = ..., meta: _Optional[_Mapping[str, str]] = ..., defaults: _Optional[_Union[IngressDefaults, _Mapping]] = ..., hash: _Optional[int] = ...) -> None: ...
-
-class IngressTLS(_message.Message):
-    __slots__ = ("enabled", "sds", "tls_min_version", "tls_max_version", "cipher_suites")
-    ENABLED_FIELD_NUMBER: _ClassVar[int]
-    SDS_FIELD_NUMBER: _ClassVar[int]
-    TLS_MIN_VERSION_FIELD_NUMBER: _ClassVar[int]
-    TLS_MAX_VERSION_FIELD_NUMBER: _ClassVar[int]
-    CIPHER_SUITES_FIELD_NUMBER: _ClassVar[int]
-    enabled: bool
-    sds: SDS
-    tls_min_version: str
-    tls_max_version: str
-    cipher_suites: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, enabled: _Optional[bool] = ..., sds: _Optional[_Union[SDS, _Mapping]] = ..., tls_min_version: _Optional[str] = ..., tls_max_version: _Optional[str] = ..., cipher_suites: _Optional[_Iterable[str]] = ...) -> None: ...
-
-class SDS(_message.Message):
-    __slots__ = ("cluster_name", "cert_resource")
-    CLUSTER_NAME_FIELD_NUMBER: _ClassVar[int]
-    CERT_RESOURCE_FIELD_NUMBER: _ClassVar[int]
-    cluster_name: str
-    cert_resource: str
-    def __init__(self, cluster_name: _Optional[str] = ..., cert_resource: _Optional[str] = ...) -> None: ...
+    def __init__(self, tls: _Optional[_Union[_edge_pb2.GatewayTLS, _Mapping]] = ..., listeners: _Optional[_Iterable[_Union[IngressListener, _Mapping]]] = ..., meta: _Optional[_Mapping[str, str]] = ..., defaults: _Optional[_Union[IngressDefaults, _Mapping]] = ..., hash: _Optional[int] = ...) -> None: ...
 
 class IngressListener(_message.Message):
     __slots__ = ("port", "protocol", "services", "tls")
@@ -394,8 +418,8 @@ class IngressListener(_message.Message):
     port: int
     protocol: str
     services: _containers.RepeatedCompositeFieldContainer[IngressService]
-    tls: IngressTLS
-    def __init__(self, port: _Optional[int] = ..., protocol: _Optional[str] = ..., services: _Optional[_Iterable[_Union[IngressService, _Mapping]]] = ..., tls: _Optional[_Union[IngressTLS, _Mapping]] = ...) -> None: ...
+    tls: _edge_pb2.GatewayTLS
+    def __init__(self, port: _Optional[int] = ..., protocol: _Optional[str] = ..., services: _Optional[_Iterable[_Union[IngressService, _Mapping]]] = ..., tls: _Optional[_Union[_edge_pb2.GatewayTLS, _Mapping]] = ...) -> None: ...
 
 class IngressDefaults(_message.Message):
     __slots__ = ("max_connections", "max_pending_requests", "max_concurrent_requests", "passive_health_check")
@@ -443,8 +467,8 @@ class IngressService(_message.Message):
 class ServiceTLS(_message.Message):
     __slots__ = ("sds",)
     SDS_FIELD_NUMBER: _ClassVar[int]
-    sds: SDS
-    def __init__(self, sds: _Optional[_Union[SDS, _Mapping]] = ...) -> None: ...
+    sds: _edge_pb2.SDS
+    def __init__(self, sds: _Optional[_Union[_edge_pb2.SDS, _Mapping]] = ...) -> None: ...
 
 class Headers(_message.Message):
     __slots__ = ("add", "set", "remove")
@@ -688,22 +712,12 @@ class UpstreamSettings(_message.Message):
     envoy_cluster_json: str
     protocol: str
     connect_timeout_ms: int
-    limits: Limits
+    limits: _edge_pb2.Limits
     passive_health_check: Outliers
     mesh_gateway: GatewayMode
     balance_outbound_connections: str
     peer: str
-    def __init__(self, name: _Optional[str] = ..., envoy_listener_json: _Optional[str] = ..., envoy_cluster_json: _Optional[str] = ..., protocol: _Optional[str] = ..., connect_timeout_ms: _Optional[int] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., passive_health_check: _Optional[_Union[Outliers, _Mapping]] = ..., mesh_gateway: _Optional[_Union[GatewayMode, _Mapping]] = ..., balance_outbound_connections: _Optional[str] = ..., peer: _Optional[str] = ...) -> None: ...
-
-class Limits(_message.Message):
-    __slots__ = ("max_connections", "max_pending_requests", "max_concurrent_requests")
-    MAX_CONNECTIONS_FIELD_NUMBER: _ClassVar[int]
-    MAX_PENDING_REQUESTS_FIELD_NUMBER: _ClassVar[int]
-    MAX_CONCURRENT_REQUESTS_FIELD_NUMBER: _ClassVar[int]
-    max_connections: int
-    max_pending_requests: int
-    max_concurrent_requests: int
-    def __init__(self, max_connections: _Optional[int] = ..., max_pending_requests: _Optional[int] = ..., max_concurrent_requests: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., envoy_listener_json: _Optional[str] = ..., envoy_cluster_json: _Optional[str] = ..., protocol: _Optional[str] = ..., connect_timeout_ms: _Optional[int] = ..., limits: _Optional[_Union[_edge_pb2.Limits, _Mapping]] = ..., passive_health_check: _Optional[_Union[Outliers, _Mapping]] = ..., mesh_gateway: _Optional[_Union[GatewayMode, _Mapping]] = ..., balance_outbound_connections: _Optional[str] = ..., peer: _Optional[str] = ...) -> None: ...
 
 class Destination(_message.Message):
     __slots__ = ("addresses", "port")
@@ -759,20 +773,22 @@ class LocalKeys(_message.Message):
     def __init__(self, jwks: _Optional[str] = ..., filename: _Optional[str] = ...) -> None: ...
 
 class RemoteKeys(_message.Message):
-    __slots__ = ("uri", "request_timeout_ms", "cache_duration", "fetch_asynchronously", "retry_policy", "jwks_cluster")
+    __slots__ = ("uri", "request_timeout_ms", "cache_duration", "fetch_asynchronously", "retry_policy", "jwks_cluster", "use_sni")
     URI_FIELD_NUMBER: _ClassVar[int]
     REQUEST_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     CACHE_DURATION_FIELD_NUMBER: _ClassVar[int]
     FETCH_ASYNCHRONOUSLY_FIELD_NUMBER: _ClassVar[int]
     RETRY_POLICY_FIELD_NUMBER: _ClassVar[int]
     JWKS_CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    USE_SNI_FIELD_NUMBER: _ClassVar[int]
     uri: str
     request_timeout_ms: int
     cache_duration: _duration_pb2.Duration
     fetch_asynchronously: bool
     retry_policy: Retries
     jwks_cluster: KeyCluster
-    def __init__(self, uri: _Optional[str] = ..., request_timeout_ms: _Optional[int] = ..., cache_duration: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., fetch_asynchronously: _Optional[bool] = ..., retry_policy: _Optional[_Union[Retries, _Mapping]] = ..., jwks_cluster: _Optional[_Union[KeyCluster, _Mapping]] = ...) -> None: ...
+    use_sni: bool
+    def __init__(self, uri: _Optional[str] = ..., request_timeout_ms: _Optional[int] = ..., cache_duration: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., fetch_asynchronously: _Optional[bool] = ..., retry_policy: _Optional[_Union[Retries, _Mapping]] = ..., jwks_cluster: _Optional[_Union[KeyCluster, _Mapping]] = ..., use_sni: _Optional[bool] = ...) -> None: ...
 
 class Retries(_message.Message):
     __slots__ = ("num_retries", "retry_policy_back_off")

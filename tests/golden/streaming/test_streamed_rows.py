@@ -1,4 +1,4 @@
-"""Our protobuf events against a recording of Consul 1.16.4, which `streaming_samples` makes."""
+"""Our protobuf events against recordings of Consul 1.16.4 and 2.0.4, which `streaming_samples` makes."""
 
 import json
 from collections.abc import Iterator
@@ -17,6 +17,8 @@ from proconsul.util.type_aliases import expand_aliases
 from proconsul.wire.proto_rows import fields_by_key, fill
 from tests.support.protobuf_wire import ProtoReader
 from tests.support.streaming_samples import (
+    LATER_KINDS,
+    LATER_RECORDING,
     RECORDED_KINDS,
     RECORDING,
     assert_same_events,
@@ -30,14 +32,12 @@ NOT_SENT = {
     "Source.DestinationDatacenter", "Source.DestinationGroup",
     # The proxies of Consul follow no request to disconnect.
     "Mesh.SiteDisconnects",
-    # Consul 1.16 lacks these, and drops them from responses in msgpack, too.
-    "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
-    "Listener.MaxRequestHeadersKB",
-    "Filters.RetryFilter", "Filters.TimeoutFilter", "Rule.ResponseFilters", "Backend.ResponseFilters",
-    "Gateway.Defaults", "Backend.Limits", "Limits.PassiveHealthCheck", "TLS.ECDHCurves",
+    # Consul 2.0.4 lacks these, and drops them from responses in msgpack, too.
+    "Limits.PassiveHealthCheck", "TLS.ECDHCurves",
+    # Only servers use it.
     "Definition.SessionName",
     # The gateway is sent without listeners instead.
-    "Filters.JWT", "Listener.Default", "Listener.Override", "Gateway.TLS", "ListenerTLS.SDS",
+    "Filters.JWT", "Listener.Default", "Listener.Override",
     "Gateway.ExtAuthz", "Filters.ExtAuthz", "HeaderMatch.Invert", "QueryMatch.Invert",
     # Only the agent that has the registration uses these.
     "Connect.SidecarService", "Upstream.IngressHosts", "Proxy.MutualTLSMode",
@@ -50,6 +50,12 @@ ALWAYS_DEFAULT = {"Namespace", "Partition"}
 @pytest.mark.parametrize("kind", ["health", *RECORDED_KINDS])
 def test_rows_are_encoded_as_consul_does(kind: str) -> None:
     assert_same_events(kind, json.loads(RECORDING.read_text())[kind])
+
+
+@pytest.mark.parametrize("kind", LATER_KINDS)
+def test_later_fields_are_encoded_as_consul_2_does(kind: str) -> None:
+    for recorded in json.loads(LATER_RECORDING.read_text())[kind]:
+        assert_same_events(kind, recorded)
 
 
 def dropped_fields(message: Any, type_: Any) -> Iterator[str]:

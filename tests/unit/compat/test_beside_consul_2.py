@@ -149,10 +149,16 @@ def test_only_it_gets_the_real_rows_in_a_subscription(reader: Release) -> None:
 
 
 @pytest.mark.parametrize("reader", [CONSUL_2_0_4, CONSUL_1_16])
-def test_only_it_gets_the_listeners_of_a_gateway_with_files(reader: Release) -> None:
+@pytest.mark.parametrize(
+    "tls",
+    [
+        {"Certificates": [{"Kind": CERTIFICATE["Kind"], "Name": "files"}]},
+        {"SDS": {"ClusterName": "sds", "CertResource": "shop"}},
+    ],
+)
+def test_only_it_gets_listeners_with_later_certificates(reader: Release, tls: Any) -> None:
     server = Server()
-    files = {"Certificates": [{"Kind": CERTIFICATE["Kind"], "Name": "files"}]}
-    listener = {"Name": "web", "Port": 443, "Protocol": "http", "TLS": files}
+    listener = {"Name": "web", "Port": 443, "Protocol": "http", "TLS": tls}
     server.write({"Kind": "api-gateway", "Name": "edge", "Listeners": [listener]})
     subject = Subject(Topic.CONFIG_ENTRIES, kind="api-gateway", reader=reader)
     rows = run_to_completion(subject.query(server.store)).value

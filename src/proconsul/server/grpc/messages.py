@@ -137,6 +137,9 @@ def _fill_entry(message: ConfigEntry, kind: str, entry: dict[str, Any]) -> None:
     for rule in entry.get("Rules") or ():
         for match in rule["Matches"] or ():
             match["Method"] = match["Method"].lower()
+    incoming = (entry.get("HTTP") or {}).get("Incoming") or {}
+    for key, value in (normalization := incoming.get("RequestNormalization") or {}).items():
+        normalization[key] = value.lower() if isinstance(value, str) else value
     body = kind.replace("-", "_")
     fill(message, entry | {"Kind": body})
     fill(getattr(message, body), entry)

@@ -83,9 +83,8 @@ class Subject(NamedTuple):
         elif self.kind == SERVICE_INTENTIONS and datacenter:
             index, rows, watch = _enforced(store, datacenter, QueryResult(index, rows, watch))
         elif self.kind in GATEWAY_ENTRIES:  # only Consul's agents subscribe to config entries
-            # The messages have no later restrictions of gateways, whatever the subscriber could read.
             reads_files = self.reader.has(FileSystemCertificateConfigEntry.NEEDS)
-            rows = gateways_for_consul(rows, stored, reads_files=reads_files)
+            rows = gateways_for_consul(rows, stored, reads_files=reads_files, reader=self.reader)
         return QueryResult(index, {row.name: row for row in rows}, watch)
 
     def visibility(self, authorizer: Authorizer) -> Callable[[Any], bool]:
