@@ -72,7 +72,7 @@ class ConsensusParts:
             router=self.router,
             servers_for=lambda peers: cycles.gossip.get().servers_for(peers),
             is_branch=lambda: self.context.is_branch,
-            lan_members=lambda: cycles.gossip.get().verified_lan.members(),  # noqa: PLW0108 - built later
+            lan_members=lambda: cycles.gossip.get().lan.members(),  # noqa: PLW0108 - built later
         )
         self.context = ServerContext(
             config=config,

@@ -14,6 +14,7 @@ rules, and may deny a route that our gateways serve.
 import logging
 from functools import partial
 
+from proconsul.compat.releases import CONSUL_1_16, CONSUL_2_0_4, Release
 from proconsul.domain.codec.unknown_fields import encode_whole
 from proconsul.domain.consul_gateways import has_ignored_restriction
 from proconsul.domain.errors import DomainError
@@ -40,6 +41,8 @@ _WRITES_IN_FLIGHT = 512
 """Concurrent writes share commits, so a secondary replicates once for many statuses."""
 _RETRY_S_MIN = 1.0
 _RETRY_S_MAX = 60.0
+_READER_POLL_S = 10.0
+"""No watch reports the versions in gossip."""
 
 
 def gateway_statuses(context: ServerContext) -> Subsystem:
@@ -52,15 +55,16 @@ async def _run(context: ServerContext) -> None:
     store = context.store
     backoff = Backoff(_RETRY_S_MIN, _RETRY_S_MAX)
     planner = None
+    reader = None
     version = -1
     while True:
         watch = store.config_entries.get(c.API_GATEWAY, "").watch
         changed = store.changed_since(version, CONFIG_ENTRIES)
         version = store.version
-        if planner is None or changed is None:
-            planner = StatusPlanner(
-                store.config_entries.find, context.datacenter, has_ignored_restriction
-            )
+        before, reader = reader, _reader(context)
+        if planner is None or changed is None or reader is not before:
+            is_unsafe = partial(has_ignored_restriction, reader=reader or CONSUL_1_16)
+            planner = StatusPlanner(store.config_entries.find, context.datacenter, is_unsafe)
             changed = {name for kind, name in store.tables.config_entries if kind in PLANNED_KINDS}
         writes = await run_steps(planner.plan(changed, context.unix_ns()))
         refusals: list[str] = []
@@ -71,7 +75,17 @@ async def _run(context: ServerContext) -> None:
         else:
             backoff.reset()
         # No watch reports that an old server, the usual reason of a refusal, has left.
-        await next_change([watch], backoff.fail() if refusals else None)
+        poll_s = _READER_POLL_S if reader else None
+        await next_change([watch], backoff.fail() if refusals else poll_s)
+
+
+def _reader(context: ServerContext) -> Release | None:
+    """Returns the release of Consul that reads the bound gateways, or None if no gateway depends on it."""
+    gateways = context.store.config_entries.all(c.API_GATEWAY).value
+    closed = filter(has_ignored_restriction, gateways)
+    if all(has_ignored_restriction(row, CONSUL_2_0_4) for row in closed):
+        return None
+    return context.replicas.callers.all_agents()
 
 
 async def _commit(context: ServerContext, write: DerivedWrite, refusals: list[str]) -> None:

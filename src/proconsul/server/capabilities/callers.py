@@ -1,7 +1,8 @@
 """Tells which release of Consul has sent a read, so that it gets the rows that it can enforce.
 
 Consul's requests name no version, so gossip does. An agent that lies there misleads only its own proxies.
-Where the caller is unknown, it counts as 1.16, and gets denials in place of what that would misread.
+An unknown agent counts as 1.16, and gets denials in place of what that would misread. An unknown secondary
+that asks for the kinds of Consul 2 counts as 2.0.4.
 """
 
 from collections.abc import Callable, Iterable, Set
@@ -33,11 +34,16 @@ class ConsulCallers:
 
         A server forwards reads to its leader, so it stands for every agent of Consul.
         """
-        members = [row for row in self._lan_members() if row.status is not MemberStatus.LEFT]
-        callers = [row for row in members if source and row.address[0] == source[0]]
+        host = source[0] if source else None
+        callers = [row for row in self._lan_members() if row.address[0] == host and _is_there(row)]
         if any(row.tags.get("role") == "consul" for row in callers):
-            callers = [row for row in members if "proconsul" not in row.tags]
+            return self.all_agents()
         return _credited("" if "proconsul" in row.tags else version_in(row.tags) for row in callers)
+
+    def all_agents(self) -> Release:
+        """Returns the release that every agent of Consul in this datacenter counts as."""
+        theirs = (row for row in self._lan_members() if "proconsul" not in row.tags)
+        return _credited(version_in(row.tags) for row in theirs if _is_there(row))
 
     def secondary(self, kinds: Set[str]) -> Release:
         """Returns the release of a secondary's leader that asks for these kinds of config entries.
@@ -52,6 +58,10 @@ class ConsulCallers:
         return _credited(builds) if builds else CONSUL_2_0_4
 
 
+def _is_there(member: Member) -> bool:
+    return member.status is not MemberStatus.LEFT
+
+
 def _credited(versions: Iterable[str]) -> Release:
-    releases = {consul_release(version) for version in versions}
+    releases = set(map(consul_release, set(versions)))
     return CONSUL_2_0_4 if releases == {CONSUL_2_0_4} else CONSUL_1_16

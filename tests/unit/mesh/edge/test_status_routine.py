@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from unittest import mock
 
@@ -15,9 +16,12 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.opaque import opaque
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
 from proconsul.federation.sync.lists.entries import ConfigEntryReplica
+from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.mesh.edge import statuses
 from proconsul.rpc import methods
+from proconsul.runtime.scope import TaskScope
+from proconsul.server.capabilities.callers import ConsulCallers
 from proconsul.server.context import ServerContext
 from proconsul.state.errors import StateError
 from proconsul.telemetry.metrics import Metrics
@@ -27,6 +31,7 @@ from tests.support.enrolment_support import ROOT, Cluster, started_primary
 from tests.support.promotion_support import MASTER, federation
 from tests.support.server_support import running, server_config
 from tests.support.waiting import until
+from tests.unit.mesh.intentions.test_intention_entries import Server as InMemoryServer
 
 cluster = pytest.fixture(started_primary, name="cluster")
 
@@ -52,6 +57,29 @@ async def test_a_status_keeps_the_fields_that_only_consul_knows(cluster: Cluster
     await _all_routes_have(server, 1, "GatewayNotFound")
     (stored,) = server.store.config_entries.replicated().opaque
     assert stored.reason == "unknown field Later"
+
+
+async def test_a_gateway_with_sds_has_routes_only_while_all_of_consul_is_2_0_4(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(statuses, "_READER_POLL_S", 0.001)
+    server = InMemoryServer()
+    members: list[Member] = []
+    server.replicas.callers = ConsulCallers(server.router, lambda: members)
+    tls = {"SDS": {"ClusterName": "sds", "CertResource": "site"}}
+    for entry in (protocol("web"), gateway() | {"TLS": tls}, http_route("r")):
+        server.write(entry)
+
+    def has_routes() -> bool | None:
+        bound = server.store.config_entries.of_type(c.BoundAPIGatewayConfigEntry, "edge").value
+        return bound and any(row.routes for row in bound.listeners or ())
+
+    async with TaskScope("test") as scope:
+        _ = scope.supervise("statuses", partial(statuses._run, server))
+        await until(lambda: has_routes() is False)
+        for build, is_open in (("2.0.4", True), ("1.16.4", False)):
+            members.append(Member(build, ("10.0.0.9", 8301), {"build": build}, MemberStatus.ALIVE))
+            await until(lambda wanted=is_open: has_routes() is wanted)
 
 
 @pytest.mark.ci
