@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import BASELINE, THIS_BUILD, Release, proconsul_release
+from proconsul.compat.capabilities import TAG, Capability
+from proconsul.compat.releases import BASELINE, THIS_BUILD, Release, announced_by, proconsul_release
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.log.commands import COMMAND_NEEDS
 from proconsul.domain.log.messages import MessageType
@@ -57,6 +57,7 @@ class ReplicaTracker:
         self._store = store
         self._router = router
         self._servers_for = servers_for
+        self._lan_members = lan_members
         self.remembered = PeerCapabilities(identity.node_id)
         self.callers = ConsulCallers(router, lan_members)
         self.joining: ServerMeta | None = None
@@ -119,6 +120,16 @@ class ReplicaTracker:
             name
             for name in sorted(self._router.datacenters())
             if not all(server.has(needed) for server in self._router.servers(name))
+        )
+
+    def own_agents_have(self, needed: Capability) -> bool:
+        """Returns True if our agents here, and our servers in all datacenters, have a capability."""
+        router = self._router
+        servers = (row.release for name in router.datacenters() for row in router.servers(name))
+        releases = [*servers, *(row.release for row in self.current().replicas)]
+        tags = {row.tags.get(TAG, "") for row in self._lan_members() if "proconsul" in row.tags}
+        return all(needed in announced_by(tag) for tag in tags) and all(
+            row.has(needed) for row in releases if row.has(Capability.OWN_KINDS)
         )
 
     def primary(self) -> ServerSet:

@@ -74,11 +74,10 @@ class ConsulClients:
         service = request.service
         if not (service and service.ports and self._agent_of(request.node)):
             return request
-        servers = self._context.raft_servers()
-        ours = [row.release for row in servers.replicas if row.release.has(Capability.OWN_KINDS)]
-        is_readable = all(release.has(Capability.DEFAULT_PORTS) for release in ours)
-        if servers.has(Capability.OWN_KINDS) or not is_readable:
+        if self._context.raft_servers().has(Capability.OWN_KINDS):
             return request
+        if not self._context.replicas.own_agents_have(Capability.DEFAULT_PORTS):
+            return request  # Consul's server would give them the port 0.
         stored = self._context.store.catalog.instance(request.node, service.id)
         if stored and stored.with_default_port().port != service.port:
             return request  # Consul's state machine would ignore a change of `Default` alone.

@@ -81,8 +81,24 @@ async def test_the_log_has_consuls_form_only_for_its_agent_and_without_a_release
         row._replace(release=BASELINE) if row.release is THIS_BUILD else row
         for row in servers.replicas
     ]
-    monkeypatch.setattr(server.context, "raft_servers", lambda: servers._replace(replicas=older))
+    monkeypatch.setattr(
+        server.context.replicas, "current", lambda: servers._replace(replicas=older)
+    )
     assert await stored_port("n1") == 80
+
+
+@pytest.mark.parametrize("pool", ["lan", "wan"])
+async def test_the_log_has_our_form_while_an_older_agent_may_ask_consuls_server(
+    server: Server, monkeypatch: pytest.MonkeyPatch, pool: str
+) -> None:
+    server.context.replicas.joining = consul("2.0.4")
+    if pool == "lan":
+        monkeypatch.setattr(server.lan, "members", lambda: list(MEMBERS.values()))
+    else:
+        older = replace(consul("", "dc2"), is_proconsul=True, announced=BASELINE.capabilities)
+        server.router.add_server(AREA_WAN, older)
+    await call(server, "Catalog.Register", node="n1", service=THEIRS)
+    assert server.store.catalog.instance("n1", "web").port == 80
 
 
 async def test_only_consuls_own_agent_reads_its_services_in_its_form(server: Server) -> None:
