@@ -55,7 +55,7 @@ async def _run(context: ServerContext) -> None:
     store = context.store
     backoff = Backoff(_RETRY_S_MIN, _RETRY_S_MAX)
     planner = None
-    reader = None
+    reader: Release | None = None
     version = -1
     while True:
         watch = store.config_entries.get(c.API_GATEWAY, "").watch
