@@ -127,6 +127,7 @@ def test_consuls_gateway_serves_our_entries_except_while_they_need_a_jwt(
     certificate = inline_certificate()
     rule = {"Services": [{"Name": "web"}]}
     keys = {"Remote": {"URI": "http://127.0.0.1/"}}
+    later = {"TLS": {"TLSMinVersion": "TLSv1_2"}} if version_of(current()) == (2, 0, 4) else {}
     common: dict[str, Any] = {
         "connect": {"enabled": True},
         "primary_datacenter": "dc1",
@@ -144,7 +145,7 @@ def test_consuls_gateway_serves_our_entries_except_while_they_need_a_jwt(
             {"Kind": "service-defaults", "Name": "web", "Protocol": "http"},
             {"Kind": "jwt-provider", "Name": "login", "JSONWebKeySet": keys},
             certificate,
-            GATEWAY,
+            GATEWAY | later,
         ):
             server.put("/v1/config", entry)
         status = partial(status_at, ready(consul), certificate["Certificate"])

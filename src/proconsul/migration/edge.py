@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import cast
 
-from proconsul.compat.releases import CONSUL_1_16
+from proconsul.compat.releases import consul_release
 from proconsul.domain.catalog.types import ConnectProxyConfig
 from proconsul.domain.consul_gateways import gateways_for_consul
 from proconsul.domain.golang.regexp import RegexpError
@@ -26,7 +26,6 @@ from proconsul.domain.mesh.edge.binding import (
 )
 from proconsul.domain.mesh.edge.derived import gateway_referents, route_referents
 from proconsul.domain.mesh.edge.precedence import candidates_of
-from proconsul.domain.requirements import requirements
 from proconsul.mesh.envoy.edge.backends import ALL_REQUESTS, backend_routes
 from proconsul.migration import detectors as d
 from proconsul.migration import edge_routes
@@ -41,35 +40,26 @@ EDGE_KINDS = tuple(kind for kind, cls in c.ENTRY_TYPES.items() if issubclass(cls
 
 
 def check_remaining_agents(findings: Findings) -> None:
-    """Adds what the proxies on agents of Consul would lack once the servers are ours."""
-    release = findings.consul_release
+    """Adds the gateways on agents of Consul that would get no routes once the servers are ours."""
     tables = findings.store.tables
-    if release is None or findings.is_by_snapshot:
+    if findings.consul_release is None or findings.is_by_snapshot:
         return
     replaced = {go_lower(row.name) for row in findings.members if row.version == PROCONSUL}
-    proxies = [
-        service
+    gateways = {
+        go_lower(service.service)
         for node, services in tables.services.items()
         for service in services.values()
-        if service.kind and node not in replaced
-    ]
-    gateways = {go_lower(row.service) for row in proxies if row.kind == c.API_GATEWAY}
+        if service.kind == c.API_GATEWAY and node not in replaced
+    }
     stored = list(tables.config_entries.values())
-    reads_files = release.has(c.FileSystemCertificateConfigEntry.NEEDS)
-    sent = gateways_for_consul(stored, stored, reads_files=reads_files)
+    reader = consul_release(*(row.version for row in findings.members if row.version != PROCONSUL))
+    sent = gateways_for_consul(stored, stored, reads_files=True, reader=reader)
     for entry, as_sent in zip(stored, sent, strict=True):
         if entry.KIND == c.API_GATEWAY and as_sent != entry and go_lower(entry.name) in gateways:
             findings.obstacles.append(
-                f"Our servers would give {_label(entry)} no listeners while its agent runs Consul:"
+                f"Our servers would give {_label(entry)} no routes while its agent runs Consul:"
                 " replace the gateway's agents before the servers"
             )
-        elif (entry.KIND == c.HTTP_ROUTE and gateways) or (entry.KIND == c.MESH and proxies):
-            later = {path for path, needs in requirements(entry) if not CONSUL_1_16.has(needs)}
-            if later:
-                findings.warnings.append(
-                    f"Under our servers, proxies on agents of Consul lack {', '.join(sorted(later))} of"
-                    f" {_label(entry)}: to avoid that, replace their agents before the servers"
-                )
 
 
 def _label(entry: c.ConfigEntry) -> str:

@@ -76,8 +76,8 @@ def test_a_name_below_api_gateway_is_no_lookup_of_a_service_and_named() -> None:
     assert _named("DNS has no names below api-gateway.consul", gateway()) == ["api-gateway/edge"]
 
 
-@pytest.mark.parametrize("version", ["2.0.4", PROCONSUL])
-def test_what_a_gateway_lacks_until_its_agent_is_replaced_is_named(version: str) -> None:
+@pytest.mark.parametrize("version", ["1.22.6", "2.0.4", PROCONSUL])
+def test_a_gateway_without_routes_until_its_agent_is_replaced_is_named(version: str) -> None:
     tls = {"SDS": {"ClusterName": "sds", "CertResource": "site"}}
     route = http_route("r", rule("web", Filters={"RetryFilter": {"NumRetries": 1}}))
     state = EdgeState(protocol("web"), gateway() | {"TLS": tls}, gateway(name="plain"), route)
@@ -87,8 +87,6 @@ def test_what_a_gateway_lacks_until_its_agent_is_replaced_is_named(version: str)
     members = [ClusterMember("s", "2.0.4", "server"), ClusterMember("n", version, "client")]
     findings = Findings(members, store=state.fsm.store)
     check_remaining_agents(findings)
-    expected = (
-        [] if version == PROCONSUL else ["give api-gateway/edge no", "RetryFilter of http-route/r"]
-    )
+    expected = ["give api-gateway/edge no"] if version == "1.22.6" else []
     found = findings.obstacles + findings.warnings
     assert all(part in text for part, text in zip(expected, found, strict=True))
