@@ -1,10 +1,10 @@
-"""Finds the names that a write adds to the intentions, and that no service has.
+"""Finds the names that a write adds to intentions or as backends, and that no service has.
 
 It looks up only names that the token may read, and asks other datacenters only for those that ours lacks.
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -13,6 +13,8 @@ from proconsul.diagnostics.inventory.client import PING_S, InventoryClient
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
+from proconsul.domain.mesh.edge.binding import RouteEntry, backends_of
 from proconsul.domain.mesh.intentions.added_names import added_destination, added_sources
 from proconsul.domain.mesh.intentions.dotted_names import DottedName
 from proconsul.domain.mesh.intentions.types import DENY, WILDCARD, Intention
@@ -59,18 +61,63 @@ async def review_names(
 ) -> Review:
     """Refuses an unregistered name that has a site or a peer in it. Any other may be registered later."""
     names = [name for name in dict.fromkeys(added) if name.text != WILDCARD]
-    readable = [name for name in names if authorizer.service_read(name.text)]
-    absent = [name for name in readable if not _is_known_here(context, name.text)]
-    registered, silent = await _registered_elsewhere(context, client) if absent else (set(), [])
-    absent = [name for name in absent if go_lower(name.text) not in registered]
+    missing, where = await _find_missing(context, client, authorizer, {row.text for row in names})
+    absent = [name for name in names if name.text in missing]
     if mistakes := list(filter(None, (_mistake(context, name) for name in absent))):
         return Review("\n".join(mistakes))
-    remarks = [_unregistered(name, silent) for name in absent]
+    remarks = [_unregistered(name, where) for name in absent]
     for name in names:
         if not authorizer.service_read(name.text) and _mistake(context, name):
             text = f"{go_quote(name.text)} names no site or peer: it matches only that whole name."
             remarks.append(Remark(UNMATCHED, text, is_warning=True))
     return Review(remarks=tuple(remarks))
+
+
+async def backend_remarks(
+    context: ServerContext,
+    client: InventoryClient,
+    authorizer: Authorizer,
+    changed: Mapping[EntryKey, c.ConfigEntry | None],
+) -> list[Remark]:
+    """Warns of the services to which the changed entries newly send calls, and that do not exist.
+
+    A name with a router, a splitter or a resolver of its own needs no instances.
+    """
+    stored = context.store.config_entries.find
+
+    def has_chain(name: str) -> bool:
+        return any(changed.get(entry_key(kind, name), stored(kind, name)) for kind in c.CHAIN_KINDS)
+
+    added = set[str]()
+    for key, entry in changed.items():
+        added |= _backends(entry) - _backends(stored(*key))
+    names = {name for name in added if not has_chain(name)}
+    missing, where = await _find_missing(context, client, authorizer, names)
+    texts = (
+        f"No service {go_quote(name)} is registered {where}, so the calls that go there will fail."
+        for name in sorted(missing)
+    )
+    return [Remark(UNMATCHED, text, is_warning=True) for text in texts]
+
+
+def _backends(entry: c.ConfigEntry | None) -> set[str]:
+    """Returns the services of our own cluster to which an entry sends calls."""
+    if isinstance(entry, RouteEntry):
+        return backends_of(entry)
+    if isinstance(entry, c.ServiceResolverConfigEntry) and entry.redirect and entry.redirect.peer:
+        return set()
+    return entry.related_services() if entry else set()
+
+
+async def _find_missing(
+    context: ServerContext, client: InventoryClient, authorizer: Authorizer, names: set[str]
+) -> tuple[set[str], str]:
+    """Returns the readable names that no service has, and a phrase for where it has looked."""
+    readable = filter(authorizer.service_read, names)
+    absent = {name for name in readable if not _is_known_here(context, name)}
+    registered, silent = await _registered_elsewhere(context, client) if absent else (set(), [])
+    where = "in a datacenter that has responded" if silent else "in any datacenter"
+    return {name for name in absent if go_lower(name) not in registered}, where
 
 
 def _is_known_here(context: ServerContext, name: str) -> bool:
@@ -117,8 +164,7 @@ def _mistake(context: ServerContext, name: AddedName) -> str | None:
     return None
 
 
-def _unregistered(name: AddedName, silent: list[str]) -> Remark:
-    where = "in a datacenter that has responded" if silent else "in any datacenter"
+def _unregistered(name: AddedName, where: str) -> Remark:
     rest = (
         "a program or person that dials under that name"
         if name.is_source

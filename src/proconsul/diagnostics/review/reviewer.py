@@ -11,6 +11,7 @@ from proconsul.diagnostics.review.devices import removal_remarks, unserved_remar
 from proconsul.diagnostics.review.edge import edge_remarks
 from proconsul.diagnostics.review.names import (
     AddedName,
+    backend_remarks,
     names_in_entry,
     names_in_intention,
     review_names,
@@ -70,6 +71,7 @@ async def review(context: ServerContext, request: ReviewRequest, authorizer: Aut
         *await run_steps(effects(*rules, map(go_lower, readable))),
         *trial.remarks,
         *of_names.remarks,
+        *await backend_remarks(context, client, authorizer, trial.changed),
         *trial.remarks_on_sites(),
         *trial.remarks_on_devices(),
         *await run_steps(

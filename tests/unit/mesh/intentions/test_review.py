@@ -9,6 +9,7 @@ from proconsul.cli.main import main
 from proconsul.diagnostics.review.endpoint import reviews
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import PolicyRules, Resource, Rule
+from proconsul.domain.catalog.types import NodeService, RegisterRequest
 from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
 from proconsul.domain.review import types as r
 from proconsul.interfaces.http.review import decode_review
@@ -151,7 +152,49 @@ def test_a_name_that_leads_nowhere_is_a_warning(change: dict[str, Any], warning:
 def test_a_route_and_its_gateway_may_come_in_one_change() -> None:
     policy = {"Kind": "gateway-policy", "Name": "edge"}
     changes = ({"Entry": row} for row in (route(), policy, GATEWAY))
-    assert texts(review(reviewer(HTTP), *changes), r.UNMATCHED) == []
+    assert texts(review(registered(reviewer(HTTP), "db"), *changes), r.UNMATCHED) == []
+
+
+def registered(server: Server, service: str) -> Server:
+    request = RegisterRequest(node="n1", address="192.0.2.1", service=NodeService(service=service))
+    server.handle(methods.CATALOG_REGISTER, request)
+    return server
+
+
+ALL_HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
+TO_CART = {"Kind": "service-resolver", "Name": "shop", "Redirect": {"Service": "cart"}}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"Kind": "service-router", "Routes": [{"Destination": {"Service": "cart"}}]},
+        {"Kind": "service-splitter", "Splits": [{"Weight": 100, "Service": "cart"}]},
+        {"Kind": "tcp-route", "Services": [{"Name": "cart"}]},
+        {"Kind": "http-route", "Rules": [{"Services": [{"Name": "cart"}]}]},
+        TO_CART,
+    ],
+)
+def test_a_new_backend_that_is_registered_nowhere_is_a_warning(fields: dict[str, Any]) -> None:
+    def is_warned(server: Server, *others: Any) -> bool:
+        changes = ({"Entry": row} for row in (written, *others))
+        remarks = review(server, *changes).remarks
+        return any('No service "cart" is' in row.text and row.is_warning for row in remarks)
+
+    written = {"Name": "shop"} | fields
+    alias = TO_CART | {"Name": "cart", "Redirect": {"Service": "db"}}
+    assert is_warned(reviewer(ALL_HTTP))
+    assert not is_warned(registered(reviewer(ALL_HTTP), "cart"))
+    assert not is_warned(reviewer(ALL_HTTP), alias)
+    assert not is_warned(reviewer(ALL_HTTP, written))
+
+
+def test_a_backend_is_not_looked_up_in_a_peer_or_without_permission() -> None:
+    in_peer = TO_CART | {"Redirect": {"Service": "cart", "Peer": "acme"}}
+    assert texts(review(reviewer(), {"Entry": in_peer}), r.UNMATCHED) == []
+    token = Authorizer(PolicyRules(operator="write"), default_allow=False)
+    tcp = {"Kind": "tcp-route", "Name": "shop", "Services": [{"Name": "cart"}]}
+    assert texts(review(reviewer(), {"Entry": tcp}, token=token), r.UNMATCHED) == []
 
 
 def test_a_review_returns_the_refusals_of_the_write() -> None:
