@@ -293,6 +293,12 @@ def test_an_exhausted_machine_is_reported_without_a_traceback(code: int, *, as_j
     assert "Traceback" in _logged(ExceptionGroup("", [shortage, KeyError()]), as_json=as_json)
 
 
+def test_an_error_that_is_its_own_cause_is_logged() -> None:
+    error = RuntimeError("cannot save")
+    error.__cause__ = error
+    assert "RuntimeError: cannot save" in _logged(error, as_json=False)
+
+
 def test_a_log_file_on_a_full_disk_is_reported_once(capsys: pytest.CaptureFixture[str]) -> None:
     logs.setup(Logging("info", file="/dev/full"), stream=io.StringIO())
     for text in ("first", "second"):
