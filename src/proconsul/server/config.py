@@ -4,6 +4,7 @@ from pathlib import Path
 
 from proconsul.cluster.pools import GossipSettings
 from proconsul.config.runtime import RuntimeConfig
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.net.tls_config import TlsConfig
 
 
@@ -30,3 +31,13 @@ class ServerConfig(RuntimeConfig, frozen=True, kw_only=True):
         """True if certificates tell servers from other callers of the server port."""
         has_names = self.rpc_tls.verify_server_hostname or self.federates_through_gateways
         return has_names and self.rpc_tls.verify_incoming
+
+    @property
+    def has_proven_callers(self) -> bool:
+        """False if ACLs are enabled, but callers of the server port need not prove to be servers."""
+        return self.verifies_calling_servers or not self.acl.enabled
+
+    def require_proven_callers(self) -> None:
+        """Raises `PermissionDeniedError` unless an RPC between servers may return data that ACLs protect."""
+        if not self.has_proven_callers:
+            raise PermissionDeniedError("its servers do not set verify_server_hostname")

@@ -8,7 +8,6 @@ from proconsul.diagnostics.alerts.ledger import LedgerCopy, holders_of
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.diagnosis.alert_ledger import AlertLedger
 from proconsul.domain.diagnosis.alert_test import AlertTestReport, AlertTestRequest, ReceiverResult
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import load
@@ -51,8 +50,7 @@ def alerts(parts: SiteParts, look: Callable[[], Awaitable[Sites]]) -> Subsystem:
 
     async def merge(theirs: AlertLedger, _call: Call) -> AlertLedger:
         """The ledger names services and people, so the caller has to prove that it is a server."""
-        if context.config.acl.enabled and not context.config.verifies_calling_servers:
-            raise PermissionDeniedError("its servers do not set verify_server_hostname")
+        context.config.require_proven_callers()
         return await ledger.merge(theirs)
 
     return Subsystem(

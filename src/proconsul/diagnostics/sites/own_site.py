@@ -33,7 +33,6 @@ from proconsul.domain.diagnosis.site_report import (
     SiteReportRequest,
     concerned_site,
 )
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.remedies import investigate
 from proconsul.federation.status.documents import disk_of
 from proconsul.federation.status.faults import clock_skew
@@ -101,8 +100,7 @@ class OwnSite:
             found = await (self._upkeep() if request.only_services else self._of_this_server())
             rows = tuple(map(FindingRow.of, found))
             return SiteReport(findings=rows, sends_alerts=config.alerts.is_enabled, weakened=())
-        if config.acl.enabled and not config.verifies_calling_servers:
-            raise PermissionDeniedError("its servers do not set verify_server_hostname")
+        config.require_proven_callers()
         return await self.report(request)
 
     async def report(self, request: SiteReportRequest) -> SiteReport:

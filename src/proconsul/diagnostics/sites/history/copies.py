@@ -56,19 +56,9 @@ class HistoryCopies:
     def now_s(self) -> int:
         return self._context.unix_ns() // 10**9
 
-    @property
-    def has_proven_callers(self) -> bool:
-        """False if ACLs are enabled, but callers need not prove to be servers. Nothing is copied then."""
-        config = self._context.config
-        return config.verifies_calling_servers or not config.acl.enabled
-
-    def require_proven_caller(self) -> None:
-        if not self.has_proven_callers:
-            raise PermissionDeniedError("its servers do not set verify_server_hostname")
-
     async def respond(self, request: h.HistoryCopyRequest) -> h.HistoryCopy:
         """Raises `PermissionDeniedError` if ACLs are enabled, but callers need not prove to be servers."""
-        self.require_proven_caller()
+        self._context.config.require_proven_callers()
         if request.announces_changes:
             for _ in range(2):  # The first may join a copy that has begun before the changes.
                 await self.refresh

@@ -97,7 +97,7 @@ class ConnectionCopies:
 
     async def respond(self, exchange: c.ConnectionExchange, epoch: int) -> h.HistoryCopy:
         """Serves another server. Raises `PermissionDeniedError` if callers need not prove to be servers."""
-        self._history.require_proven_caller()
+        self._context.config.require_proven_callers()
         await self._loaded
         await self.store.add(exchange.logs, exchange.pages)
         if exchange.version is None:
@@ -118,7 +118,7 @@ class ConnectionCopies:
     def _copies_needed(self) -> int:
         """Two servers tolerate no failure anyway, and the second may be a read replica that is gone."""
         has_spare = len(self._context.raft_servers().replicas) >= 3
-        return 2 if has_spare and self._history.has_proven_callers else 1
+        return 2 if has_spare and self._context.config.has_proven_callers else 1
 
     def _others(self) -> dict[str, Destination]:
         return self._history.others(Capability.CONNECTION_RECORD)
