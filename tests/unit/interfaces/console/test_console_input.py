@@ -70,6 +70,27 @@ def test_a_binding_rule_names_what_its_variables_can_give(evaluate: Evaluate) ->
     assert evaluate(script, [*naming, "team", "team.web", "ops-${value.name}", "("]) == naming
 
 
+def test_deleting_the_auth_method_of_the_token_in_use_asks_first(evaluate: Evaluate) -> None:
+    script = """
+    import { agentFeed } from "./parts/reads.js";
+    import { checkOwnLogin } from "./screens/acl-doubts.js";
+    globalThis.sessionStorage = { getItem: () => "secret" };
+    agentFeed().value = { Datacenter: "dc2", PrimaryDatacenter: "dc1" };
+    const result = [];
+    for (const [token, dc] of input) {
+      globalThis.fetch = async () => Response.json(token);
+      result.push(await checkOwnLogin("sso", dc).then(() => "", (doubt) => doubt.message));
+    }
+    """
+    own = {"AuthMethod": "sso"}
+    local = own | {"Local": True}
+    asked = [(own, "dc1"), (local, "dc2")]
+    unaffected = [(own, "dc2"), (local, "dc1"), ({"AuthMethod": "ci"}, "dc1"), ({}, "dc1")]
+    messages = evaluate(script, asked + unaffected)
+    assert all("is from sso, so this signs you out" in text for text in messages[: len(asked)])
+    assert messages[len(asked) :] == [""] * len(unaffected)
+
+
 def test_an_accepted_change_does_not_cover_the_next_one(evaluate: Evaluate) -> None:
     script = """
     import { indexIfUnchanged } from "./lib/doubts.js";

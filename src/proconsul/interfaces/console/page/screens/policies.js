@@ -92,9 +92,9 @@ function editPolicy(policy) {
       if (fields.Rules !== policy.Rules) await checkRules(fields.Rules);
       await checkDatacenters(changed.Datacenters.filter((name) => !policy.Datacenters?.includes(name)));
       if (policy.Name && policy.Name !== fields.Name) await checkRulesThatName("policy", policy.Name);
-      const isReworded =
+      const grantsTheSame =
         fields.Rules === policy.Rules && String(changed.Datacenters) === String(policy.Datacenters ?? []);
-      if (policy.ID && !isReworded) await checkOwnLink("policy", policy.ID);
+      if (policy.ID && !grantsTheSame) await checkOwnLink("policy", policy.ID);
       if (policy.ID) await update(path`acl/policy/${policy.ID}`, policy, changed, primary());
       else await send("PUT", "acl/policy", {}, changed);
       choose({ name: fields.Name });
