@@ -35,7 +35,7 @@ from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.server.acl.read_only import store_if_linked
-from proconsul.server.acl.system import TOKEN_LIFE_NS_MIN, AclSystem
+from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX, TOKEN_LIFE_NS_MIN, AclSystem
 from proconsul.server.acl.tokens import Tokens
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, Table
@@ -81,12 +81,15 @@ class Logins:
         return self._expiring(replace(token, name=name, local=not method.is_global), method)
 
     def _expiring(self, token: t.ACLToken, method: t.ACLAuthMethod) -> t.ACLToken:
-        """Returns a new token that ends with the method's lifetime or its deadline, whichever is first."""
+        """Returns a new token that ends with the method's lifetime or its deadline, whichever is first.
+
+        Raises `PermissionDeniedError` if the time until the deadline is too short for any token.
+        """
         ttl_ns = method.max_token_ttl_ns or (oidc.TOKEN_TTL_NS if method.type == oidc.TYPE else 0)
         if not (deadline := method.max_expiration_time):
             return replace(token, expiration_ttl_ns=ttl_ns)
         now_ns = self._context.unix_ns()
-        left_ns = int(parse_rfc3339(deadline)) * 10**9 - now_ns
+        left_ns = min(int(parse_rfc3339(deadline)) * 10**9 - now_ns, TOKEN_LIFE_NS_MAX)
         if left_ns <= TOKEN_LIFE_NS_MIN:
             raise PermissionDeniedError(
                 f"the logins of the auth method {method.name} end at {deadline}: ask an"

@@ -111,6 +111,8 @@ async def test_no_login_outlives_the_deadline_of_its_method(tmp_path: Path) -> N
         for invalid in "2040-01-01", "soon", "0001-01-01T00:00:00+01:00":
             with pytest.raises(ProconsulError, match="must be a time with its zone"):
                 await set_method(world, "dc1", max_expiration_time=invalid)
+        await set_method(world, "dc1", max_expiration_time="9999-12-31T23:59:59Z")
+        assert (await login(world, "dc1")).expires_ns
         await set_method(world, "dc1", max_expiration_time="never")
         assert (await login(world, "dc1")).expires_ns is None
 
