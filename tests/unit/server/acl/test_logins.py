@@ -15,6 +15,7 @@ from proconsul.net.http import json_client
 from proconsul.rpc import methods
 from proconsul.util.clock import rfc3339
 from proconsul.util.errors import ProconsulError
+from tests.support.http_requests import make, put
 from tests.support.issuer_support import Issuer, serving_issuer
 from tests.support.promotion_support import Federation, federation
 from tests.support.waiting import until
@@ -119,6 +120,15 @@ async def test_no_login_outlives_the_deadline_of_its_method(tmp_path: Path) -> N
         world.servers["dc1"].context.replicas.joining = CONSUL
         with pytest.raises(ProconsulError, match="MaxExpirationTime"):
             await set_method(world, "dc1", max_expiration_time=rfc3339(end_s))
+
+
+def test_a_write_fails_if_an_older_server_has_dropped_its_deadline() -> None:
+    api, agent = make(acl_enabled=True)
+    agent.responses[methods.ACL_AUTH_METHOD_SET] = t.ACLAuthMethod("m", "jwt")
+    response = put(api, "/v1/acl/auth-method/m", {"MaxExpirationTime": "2040-01-01T00:00:00Z"})
+    assert response.status == 500
+    assert b"m was written without its MaxExpirationTime" in response.body
+    assert put(api, "/v1/acl/auth-method/m", {"MaxExpirationTime": "never"}).status == 200
 
 
 async def test_mistakes_in_methods_and_rules_are_refused_by_name(tmp_path: Path) -> None:

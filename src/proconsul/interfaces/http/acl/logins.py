@@ -160,4 +160,10 @@ async def set_auth_method(api: HttpApi, req: ApiRequest) -> Response:
     row = replace(row, name=row.name or req.rest)
     request = r.ACLAuthMethodSetRequest(auth_method=row, cas=req.cas(), **api.write_options(req))
     stored = await api.agent.rpc(methods.ACL_AUTH_METHOD_SET, request)
+    if (row.max_expiration_time or t.NEVER) != t.NEVER and not stored.max_expiration_time:
+        raise HttpError(
+            500,
+            f"{row.name} was written without its MaxExpirationTime, because a server runs Consul "
+            "or an older release: upgrade the servers and write it again, or delete it",
+        )
     return api.json(req, json_view(stored))

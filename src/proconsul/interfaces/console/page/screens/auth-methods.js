@@ -182,17 +182,10 @@ function editMethod(method, dc) {
       const changed = { ...method, ...fields, Config, ...expiry, lastDay: undefined };
       const name = method.Name ?? fields.Name;
       const endpoint = path`acl/auth-method/${name}`;
-      if (!method.Name && (await send("GET", endpoint, { dc }))) {
-        throw new Error(`${name} exists already. Choose another name.`);
-      }
-      /** @type {ACLAuthMethod} */
-      const saved = await (method.Name
-        ? update(endpoint, method, changed, dc)
-        : send("PUT", endpoint, { dc, cas: 0 }, changed));
+      if (method.Name) await update(endpoint, method, changed, dc);
+      else if (await send("GET", endpoint, { dc })) throw new Error(`${name} exists already. Choose another name.`);
+      else await send("PUT", endpoint, { dc, cas: 0 }, changed);
       choose({ name });
-      if (!saved.MaxExpirationTime && ![undefined, "never"].includes(expiry.MaxExpirationTime)) {
-        throw new Error(`${name} was saved without its last day, because a server runs Consul or an older release.`);
-      }
       return `Saved the auth method ${name}.`;
     },
   });
