@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from proconsul.domain.golang.json import fields_of
 from proconsul.domain.mesh.intentions.types import Intention, with_hash
 from proconsul.interfaces.http.intentions import view
 from tests.interop.agent_support import (
@@ -309,7 +310,7 @@ def test_hashes_are_consuls(pair: Pair) -> None:
                 precedence=intention["Precedence"],
             )
         )
-        assert view(found)["Hash"] == intention["Hash"]
+        assert fields_of(view(found))["Hash"] == intention["Hash"]
 
 
 COMMANDS: tuple[tuple[str, ...], ...] = (

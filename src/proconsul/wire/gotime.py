@@ -9,6 +9,8 @@ nanoseconds; `util.goduration` has their text.
 import struct
 from datetime import UTC, datetime, timedelta
 
+lazy import msgspec
+
 from proconsul.util.errors import WireError
 
 _NS = 1_000_000_000
@@ -53,7 +55,8 @@ def format_time(unix_ns: int) -> str:
     """Returns RFC 3339 with as many decimal places as necessary, like Go's JSON for a UTC time."""
     seconds, ns = divmod(unix_ns, _NS)
     try:
-        whole = (_NAIVE_EPOCH + timedelta(0, seconds)).isoformat()
+        # This is `isoformat`, but several times faster.
+        whole: str = msgspec.to_builtins(_NAIVE_EPOCH + timedelta(0, seconds))
     except OverflowError as error:
         raise WireError("time outside of years 1 to 9999") from error
     return f"{whole}.{ns:09d}".rstrip("0") + "Z" if ns else f"{whole}Z"

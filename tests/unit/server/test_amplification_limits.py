@@ -13,7 +13,7 @@ from proconsul.domain.catalog import coordinate as co
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.definitions import ServiceDefinition
 from proconsul.domain.catalog.validate import free_form_problem
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.kv import session as s
@@ -184,7 +184,7 @@ def test_large_rows_after_small_ones_are_not_encoded_together() -> None:
         c.NodeInfo(services=[large] * 17),
     ]
     assert b"".join(encode_rows(rows)) == encode(rows)
-    assert max(map(len, (*encode_rows(rows), *encode_json(Rows(rows, json_view))))) < 110_000
+    assert max(map(len, (*encode_rows(rows), *encode_json(Rows(rows, json_struct))))) < 110_000
 
 
 def test_a_template_does_not_repeat_a_long_segment() -> None:

@@ -3,25 +3,24 @@
 Keys are in the order of the fields, maps are sorted, bytes are base64, and times follow RFC 3339.
 `domain.golang.json` encodes the result.
 
-Lists of thousands of rows pass through here. So each struct gets a function of its own at its first use,
-which is generated like the methods of a dataclass. Its source comes only from declarations, never from data:
+Lists of thousands of rows pass through here, and msgspec encodes a struct faster than a dict. So at its first
+use, each struct gets a second struct for its JSON, and a function that fills it. That function is generated
+like the methods of a dataclass. Its source comes only from declarations, never from data:
 
     def view(row):
-        out = {'ID': row.id, 'Tags': row.tags or []}
-        if row.meta: out['Meta'] = dict(sorted(row.meta.items()))
-        return out
+        return Json(row.id, row.tags or [], sorted_map(row.meta) if row.meta else UNSET)
 """
 
 from binascii import b2a_base64
-from collections.abc import Callable, Iterable
-from itertools import takewhile
+from collections.abc import Callable, Collection, Iterable
 from typing import Annotated, Any, cast, get_args, get_origin
 
-from msgspec import Raw, Struct
+import msgspec
+from msgspec import UNSET, Raw, Struct
 
 from proconsul.domain.base import ZERO_TIME, Int64, Uint64, is_nil, non_optional, view_of
 from proconsul.domain.fields import BYTE_FIELDS, Field, Later, Tag, ToJson, declared_fields
-from proconsul.domain.golang.json import free_form, number
+from proconsul.domain.golang.json import fields_of, free_form, number, sorted_map
 from proconsul.util.goduration import format_duration_ns
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, format_time
 
@@ -32,34 +31,72 @@ type DurationString = Annotated[Int64, ToJson(format_duration_ns)]
 type LaterDuration = Annotated[Later[Int64], ToJson(format_duration_ns), Tag.JSON_FIRST]
 
 _ZERO_TIME_TEXT = format_time(ZERO_TIME_NS)
-_FUNCTIONS: dict[bool, dict[type, Callable[[Any], View]]] = {False: {}, True: {}}
+_FUNCTIONS: dict[bool, dict[type, Callable[[Any], Struct]]] = {False: {}, True: {}}
 """The generated functions by `nulls` and struct. `functools.cache` would cost a small row 10% more."""
 
 
-def json_view(row: Struct, nulls: bool = False) -> View:
-    """Returns the JSON object of a struct. Its values may be shared, so change only its top level.
+class _Json(Struct, frozen=True, gc=False):
+    """The base of the generated structs."""
+
+
+def json_struct(row: Struct, nulls: bool = False) -> Struct:
+    """Returns the JSON object of a struct, ready for encoding. Omitted fields are `UNSET`.
 
     `nulls` disables `Tag.NEVER_NULL`, for the endpoints in which Consul does not replace nil.
     """
-    functions = _FUNCTIONS[nulls]
     try:
-        function = functions[type(row)]
+        function = _FUNCTIONS[nulls][type(row)]
     except KeyError:
-        function = functions[type(row)] = compile_view(declared_fields(type(row)), nulls=nulls)
+        function = _function_of(type(row), nulls=nulls)
     return function(row)
 
 
-def object_view(row: Any) -> View:
+def json_fields(row: Struct, nulls: bool = False) -> View:
+    """Returns the top level of `json_struct` as a dict, for a response that adds or replaces fields."""
+    return fields_of(json_struct(row, nulls))
+
+
+def json_view(row: Struct, nulls: bool = False) -> View:
+    """Returns all of `json_struct` as dicts and lists, for code that reads it. Lists may be shared."""
+    return cast("View", _plain(json_struct(row, nulls)))
+
+
+def _plain(value: Any) -> Any:
+    match value:
+        case _Json():
+            return _plain(fields_of(value))
+        case dict():
+            return {key: _plain(item) for key, item in value.items()}
+        case list() if value and not isinstance(value[0], str):
+            return [_plain(item) for item in value]
+        case Raw() if bytes(value).startswith(b"{"):  # a number stays in Go's form
+            return msgspec.json.decode(value)
+        case _:
+            return value
+
+
+def object_view(row: Any) -> Struct | View:
     """Returns `{}` for an unset struct, which is absent in msgpack, but which Consul's JSON always has."""
-    return json_view(row) if row else {}
+    return json_struct(row) if row else {}
 
 
-def compile_view(fields: Iterable[Field], *, nulls: bool = False) -> Callable[[Any], View]:
-    """Returns a function that converts these fields of a struct."""
+def _function_of(struct: type, *, nulls: bool) -> Callable[[Any], Struct]:
+    functions = _FUNCTIONS[nulls]
+    if struct not in functions:
+        functions[struct] = compile_view(declared_fields(struct), nulls=nulls)
+    return functions[struct]
+
+
+def compile_view(
+    fields: Iterable[Field], *, nulls: bool = False, given: Collection[str] = ()
+) -> Callable[..., Struct]:
+    """Returns a function that converts these fields of a struct.
+
+    For the fields that are named in `given`, it takes the JSON as keyword arguments instead.
+    """
     shown = [field for field in fields if Tag.NO_JSON not in field.tags]
-    return _Generator(nulls).function(
-        sorted(shown, key=lambda field: Tag.JSON_FIRST not in field.tags)
-    )
+    shown.sort(key=lambda field: Tag.JSON_FIRST not in field.tags)
+    return _Generator(nulls).function(shown, given)
 
 
 class _Generator:
@@ -67,21 +104,25 @@ class _Generator:
 
     def __init__(self, nulls: bool) -> None:
         self._nulls = nulls
-        self._globals: dict[str, Any] = {"is_nil": is_nil}
+        self._globals: dict[str, Any] = {"is_nil": is_nil, "UNSET": UNSET}
 
-    def function(self, fields: list[Field]) -> Callable[[Any], View]:
-        leading = list(takewhile(lambda field: Tag.OMIT_EMPTY not in field.tags, fields))
-        items = ", ".join(f"{field.encode_name!r}: {self._field(field)}" for field in leading)
-        lines = ["def view(row):", f"out = {{{items}}}"]
-        for field in fields[len(leading) :]:
-            is_set = f"not is_nil(row.{field.name})" if field.type is Raw else f"row.{field.name}"
-            if field.default is None and non_optional(field.type) in (Int64, Uint64):
-                is_set += " is not None"  # Go does not omit a pointer to 0
-            condition = f"if {is_set}: " if Tag.OMIT_EMPTY in field.tags else ""
-            lines.append(f"{condition}out[{field.encode_name!r}] = {self._field(field)}")
-        source = "\n    ".join([*lines, "return out"])
+    def function(self, fields: list[Field], given: Collection[str]) -> Callable[..., Struct]:
+        names = {field.name: field.encode_name for field in fields}
+        struct = msgspec.defstruct("Json", list(names), bases=(_Json,), rename=names)
+        values = (field.name if field.name in given else self._argument(field) for field in fields)
+        parameters = ", ".join(["row", *given])
+        source = f"def view({parameters}): return {self._bind(struct)}({', '.join(values)})"
         exec(compile(source, "<json_view>", "exec"), self._globals)
-        return cast("Callable[[Any], View]", self._globals["view"])
+        return cast("Callable[..., Struct]", self._globals["view"])
+
+    def _argument(self, field: Field) -> str:
+        """Returns the expression for the JSON of a field, or for `UNSET` if it is omitted."""
+        if Tag.OMIT_EMPTY not in field.tags:
+            return self._field(field)
+        is_set = f"not is_nil(row.{field.name})" if field.type is Raw else f"row.{field.name}"
+        if field.default is None and non_optional(field.type) in (Int64, Uint64):
+            is_set += " is not None"  # Go does not omit a pointer to 0
+        return f"({self._field(field)}) if {is_set} else UNSET"
 
     def _field(self, field: Field) -> str:
         """Returns the expression for the JSON of one of the row's fields."""
@@ -93,7 +134,7 @@ class _Generator:
         converted = self._value(value, field.type)
         if isinstance(field.default, Struct):
             # Most services have no proxy, and most checks no definition.
-            shared = self._bind(json_view(field.default, nulls=self._nulls))
+            shared = self._bind(json_struct(field.default, nulls=self._nulls))
             return f"{shared} if {value} == {self._bind(field.default)} else {converted}"
         if Tag.NEVER_NULL in field.tags and not self._nulls:
             return f"{converted} or {non_optional(field.type)()!r}"
@@ -104,6 +145,8 @@ class _Generator:
         type_ = non_optional(type_)
         if type_ == dict[str, Any]:
             return f"({value} and {self._bind(free_form)}({value}))"
+        if type_ in (dict[str, str], dict[str, list[str]]):
+            return f"({value} and {self._bind(sorted_map)}({value}))"
         if type_ is float:
             return f"{self._bind(number)}({value})"
         if get_origin(type_) is list:
@@ -111,12 +154,9 @@ class _Generator:
             return value if item == "item" else f"({value} and [{item} for item in {value}])"
         if get_origin(type_) is dict:
             item = self._value("item", get_args(type_)[1])
-            pairs = f"sorted({value}.items())"
-            if item == "item":
-                return f"(dict({pairs}) if {value} and len({value}) > 1 else {value})"
-            return f"({value} and {{key: {item} for key, item in {pairs}}})"
+            return f"({value} and {{key: {item} for key, item in sorted({value}.items())}})"
         if isinstance(type_, type) and issubclass(type_, Struct):
-            function = compile_view(declared_fields(type_), nulls=self._nulls)
+            function = _function_of(type_, nulls=self._nulls)
             return f"({value} and {self._bind(function)}({value}))"
         return value
 

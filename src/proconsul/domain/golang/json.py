@@ -11,7 +11,9 @@ import msgspec
 from msgspec import Raw
 
 _NESTING_MAX = 64
+_ENCODED_MAP_BYTES_MAX = 2048
 _encoder = msgspec.json.Encoder()
+_sorting_encoder = msgspec.json.Encoder(order="deterministic")
 _ESCAPES = (
     (b"<", b"\\u003c"),
     (b">", b"\\u003e"),
@@ -34,6 +36,24 @@ def unescaped_json(value: object) -> bytes:
         return _encoder.encode(_replace_invalid(value))
 
 
+def sorted_map(strings: dict[str, Any]) -> dict[str, Any] | Raw:
+    """Returns a map of strings with its keys in order. It is mostly encoded, as msgspec sorts faster."""
+    if len(strings) == 1:
+        return strings
+    try:
+        encoded = _sorting_encoder.encode(strings)
+    except UnicodeEncodeError:
+        return dict(sorted(strings.items()))
+    # A row can have thousands of maps, so it must not keep copies of long strings.
+    return Raw(encoded) if len(encoded) <= _ENCODED_MAP_BYTES_MAX else dict(sorted(strings.items()))
+
+
+def fields_of(struct: msgspec.Struct) -> dict[str, Any]:
+    """Returns the fields that the JSON of a struct has, by their keys. The values are not converted."""
+    fields = zip(struct.__struct_encode_fields__, msgspec.structs.astuple(struct), strict=True)
+    return {key: value for key, value in fields if value is not msgspec.UNSET}
+
+
 def escape_html(data: bytes) -> bytes:
     """Escapes the same characters in JSON as Go's `json.HTMLEscape`."""
     for plain, escape in _ESCAPES:
@@ -46,14 +66,15 @@ def _replace_invalid(value: object) -> object:
     if isinstance(value, str):
         text = value.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
         # Go writes an escape for invalid bytes, but leaves a U+FFFD in the text unchanged.
+        if text == value:
+            return value
         return Raw(_encoder.encode(text).replace("\ufffd".encode(), b"\\ufffd"))
     if isinstance(value, dict):
         return {_valid_key(key): _replace_invalid(item) for key, item in value.items()}
     if isinstance(value, (list, tuple)):
         return [_replace_invalid(item) for item in value]
     if isinstance(value, msgspec.Struct):
-        fields = zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)
-        return {name: _replace_invalid(item) for name, item in fields if item is not msgspec.UNSET}
+        return _replace_invalid(fields_of(value))
     return value
 
 

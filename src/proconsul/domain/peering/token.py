@@ -12,7 +12,7 @@ from msgspec import field
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import Locality
 from proconsul.domain.catalog.validate import is_uuid
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.peering.imported_names import domain_of_servers
@@ -58,7 +58,7 @@ class PeeringToken(GoStruct, frozen=True, gc=False):
 
 
 def encode_token(token: PeeringToken) -> str:
-    return b64encode(to_json(json_view(token))).decode()
+    return b64encode(to_json(json_struct(token))).decode()
 
 
 def decode_token(encoded: str) -> PeeringToken:

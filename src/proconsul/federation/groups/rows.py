@@ -11,7 +11,7 @@ from msgspec import MsgspecError, Struct
 
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.json import to_json
 from proconsul.rpc import methods
@@ -115,7 +115,7 @@ def _with_datacenter(row: Any, member: str) -> Any:
 
 def _json_size(row: Any) -> int:
     try:
-        return len(to_json(json_view(row) if isinstance(row, Struct) else list(row)))
+        return len(to_json(json_struct(row) if isinstance(row, Struct) else list(row)))
     except ProconsulError, MsgspecError, ValueError, TypeError, RecursionError:
         raise DomainError("it has sent a row that JSON cannot represent") from None
 

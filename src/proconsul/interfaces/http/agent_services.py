@@ -7,6 +7,7 @@ from functools import partial
 from operator import attrgetter
 from typing import NamedTuple
 
+from msgspec import structs
 from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_service_definition
@@ -21,7 +22,7 @@ from proconsul.domain.catalog.definitions import (
 )
 from proconsul.domain.catalog.later_fields import without_later_fields
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING, HealthCheck, NodeService
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.mesh.config_entries.datacenter_group import USE_FAILOVER, not_a_datacenter
@@ -75,20 +76,21 @@ async def checks(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, Rows(found, partial(_check_view, api)), filtered_head(is_filtered))
 
 
-def _check_view(api: HttpApi, check: HealthCheck) -> dict[str, object]:
+def _check_view(api: HttpApi, check: HealthCheck) -> object:
     """Adds how the check runs, which only its agent knows."""
     registrations = api.agent.registrations
     spec = registrations.runner.spec(check.check_id)
     how = spec.how if spec else CheckType()
-    return json_view(check) | {
-        "Interval": format_duration_ns(how.interval_ns) if how.interval_ns else "",
-        "Timeout": format_duration_ns(how.timeout_ns) if how.timeout_ns else "",
-        "ExposedPort": registrations.exposed.port(check.check_id),
-    }
+    return structs.replace(
+        json_struct(check),
+        interval=format_duration_ns(how.interval_ns) if how.interval_ns else "",
+        timeout=format_duration_ns(how.timeout_ns) if how.timeout_ns else "",
+        exposed_port=registrations.exposed.port(check.check_id),
+    )
 
 
-def _service_view(api: HttpApi, row: NodeService, content_hash: str = "") -> dict[str, object]:
-    return views.agent_service(row, content_hash) | {"Datacenter": api.config.datacenter}
+def _service_view(api: HttpApi, row: NodeService, content_hash: str = "") -> object:
+    return views.agent_service(row, content_hash, api.config.datacenter)
 
 
 async def _filtered[T: GoStruct](

@@ -18,7 +18,7 @@ from proconsul.domain.catalog.types import (
     Node,
     RegisterRequest,
 )
-from proconsul.domain.codec.json_view import View, json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.mesh.gateways import IndexedGatewayServices
 from proconsul.domain.options import (
     CatalogMeta,
@@ -171,7 +171,7 @@ def gateway_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
         head = api.meta(out, request)
         if out.services is None:
             return api.json(req, None, head)
-        return api.json(req, Rows(out.services, json_view), head, cache=True)
+        return api.json(req, Rows(out.services, json_struct), head, cache=True)
 
     return api.query(methods.CATALOG_GATEWAY_SERVICES, request, render)
 
@@ -237,7 +237,7 @@ def node_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 def _view_of_node(
     api: HttpApi, request: NodeSpecificRequest, out: CatalogMeta, found: Node | None
-) -> Callable[..., View]:
+) -> Callable[..., object]:
     """Returns the view for a node and its services. In a group, the node's own datacenter decides."""
     return view_for(
         api.config, found.datacenter if found and out.is_of_group else request.datacenter

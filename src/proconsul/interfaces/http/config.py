@@ -1,13 +1,12 @@
 """`/v1/config`: config entries (`agent/config_endpoint.go`)."""
 
 from contextlib import suppress
-from typing import Any
 
 from msgspec.structs import replace
 
 from proconsul.domain.branch_config.withheld import may_need_warning, write_warning
 from proconsul.domain.catalog.bounds import size_of
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import PermissionDeniedError, UnknownKindError
 from proconsul.domain.golang.parse import parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
@@ -103,7 +102,7 @@ async def directories(api: HttpApi, req: ApiRequest) -> Response:
     """Lists what each directory has applied."""
     request = DCSpecificRequest(datacenter=api.datacenter(req), token=api.token(req))
     records = await api.agent.rpc(methods.CONFIG_ENTRY_DIRECTORIES, request)
-    return api.json(req, await compute(json_view, records))
+    return api.json(req, await compute(json_struct, records))
 
 
 async def transact(api: HttpApi, req: ApiRequest) -> Response:
@@ -116,7 +115,7 @@ async def transact(api: HttpApi, req: ApiRequest) -> Response:
     warnings = []
     if is_applied := await api.agent.rpc(methods.CONFIG_ENTRY_TRANSACT, request):
         warnings = await compute(_warnings, request, await known_sites(api))
-    return api.json(req, json_view(DirectoryTransactionResult(is_applied, warnings)))
+    return api.json(req, json_struct(DirectoryTransactionResult(is_applied, warnings)))
 
 
 def decode_transaction(body: bytes) -> EntryTransaction:
@@ -194,8 +193,8 @@ def get(api: HttpApi, req: ApiRequest) -> HandlerResult:
     return api.query(methods.CONFIG_ENTRY_GET, request, render)
 
 
-def _view(entry: c.ConfigEntry) -> dict[str, Any]:
-    return json_view(as_written(entry))
+def _view(entry: c.ConfigEntry) -> object:
+    return json_struct(as_written(entry))
 
 
 def _without_disconnects(entry: c.ConfigEntry) -> c.ConfigEntry:
@@ -246,7 +245,7 @@ async def _filtered(api: HttpApi, req: ApiRequest, kind: str) -> Response:
     request = entry_query(kind, **options)
     out = await api.within_max_stale(method, request, await api.agent.rpc(method, request))
     entries = await run_steps(wanted.select(list(map(as_written, out.entries))))
-    return api.json(req, Rows(entries, json_view), api.meta(out))
+    return api.json(req, Rows(entries, json_struct), api.meta(out))
 
 
 async def delete(api: HttpApi, req: ApiRequest) -> Response:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.base import GoStruct
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_fields, json_struct
 from proconsul.domain.diagnosis.call_outcomes import CallOutcome
 from proconsul.domain.diagnosis.history import DialReport
 from proconsul.domain.errors import PermissionDeniedError, ProviderStateError, UnknownMethodError
@@ -95,7 +95,7 @@ async def leaf(api: HttpApi, req: ApiRequest) -> Response:
     cert = found.cert
     head = _cached(hit=found.hit, age_s=found.age_s)
     head += b"X-Consul-Index: %d\r\n" % cert.modify_index
-    return api.json(req, json_view(cert), head)
+    return api.json(req, json_struct(cert), head)
 
 
 async def _report_call(api: HttpApi, req: ApiRequest, token: str, outcome: str) -> None:
@@ -149,7 +149,7 @@ async def configuration(api: HttpApi, req: ApiRequest) -> Response:
     """Returns the CA's configuration, which contains its key if the user set one."""
     options = query_options(req, api.config)
     out = await api.agent.rpc(methods.CONNECT_CA_CONFIGURATION_GET, DCSpecificRequest(**options))
-    return api.json(req, json_view(replace(out, config=None)) | {"Config": _plain(out.config)})
+    return api.json(req, json_fields(replace(out, config=None)) | {"Config": _plain(out.config)})
 
 
 async def set_configuration(api: HttpApi, req: ApiRequest) -> Response:

@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.coordinate import CoordinateUpdateRequest, IndexedCoordinates
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_fields, json_struct
 from proconsul.domain.errors import DomainError
 from proconsul.domain.mesh.ca.types import CARoot, IndexedCARoots
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
@@ -50,7 +50,7 @@ async def coordinate_datacenters(api: HttpApi, req: ApiRequest) -> Response:
     """Lists the WAN `Coordinates` of the servers of each `Datacenter`."""
     _require_coordinates(api)
     found = await api.agent.rpc(methods.COORDINATE_LIST_DATACENTERS, None)
-    return api.json(req, Rows(found or (), json_view))
+    return api.json(req, Rows(found or (), json_struct))
 
 
 def coordinate_nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -81,7 +81,7 @@ def _of_segment(req: ApiRequest, out: IndexedCoordinates) -> Rows:
     segment = req.first("segment")
     if req.has("segment"):
         rows = [row for row in rows if row.segment == segment]
-    return Rows(rows, json_view)
+    return Rows(rows, json_struct)
 
 
 def ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -124,5 +124,5 @@ def _roots(api: HttpApi, req: ApiRequest, out: IndexedCARoots) -> Response:
 
 
 def _root(root: CARoot) -> dict[str, Any]:
-    view = json_view(root)
+    view = json_fields(root)
     return {name: view[name] for name in PublicCARoot.__struct_encode_fields__}

@@ -6,7 +6,7 @@ from msgspec import field
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import MeshGatewayConfig
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError, kind_name, weak_decode
 from proconsul.domain.mesh.discovery_chain.types import (
@@ -79,4 +79,4 @@ def _overrides(body: bytes) -> DiscoveryChainOverrides:
 
 
 def _view(chain: CompiledDiscoveryChain | None) -> dict[str, Any]:
-    return {"Chain": None if chain is None else json_view(chain)}
+    return {"Chain": None if chain is None else json_struct(chain)}

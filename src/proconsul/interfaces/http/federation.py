@@ -3,7 +3,7 @@
 from typing import Any
 
 from proconsul.domain.catalog.types import CheckServiceNode, DatacenterIndexedCheckServiceNodes
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.federation.states import (
     FederationState,
     FederationStateQuery,
@@ -42,13 +42,13 @@ def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
     return api.query(methods.FEDERATION_STATE_GET, request, render, heed_max_stale=False)
 
 
-def state_view(row: FederationState) -> dict[str, Any]:
+def state_view(row: FederationState) -> object:
     """Returns the mesh gateways of one datacenter."""
-    return json_view(row, nulls=True)
+    return json_struct(row, nulls=True)
 
 
 def _gateways(rows: list[CheckServiceNode] | None) -> list[Any]:
-    return [json_view(row, nulls=True) for row in rows or ()]
+    return [json_struct(row, nulls=True) for row in rows or ()]
 
 
 def states(api: HttpApi, req: ApiRequest) -> HandlerResult:

@@ -6,7 +6,7 @@ import msgspec
 
 from proconsul.domain.acl.entrance_sign_in import EntranceSignIn, EntranceSignInRequest
 from proconsul.domain.api.json_decode import decode_json
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.mesh.reach import TARGETS_MAX, ReachRequest, SiteService
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request, decode_errors
@@ -46,7 +46,7 @@ def _reach_request(api: HttpApi, req: ApiRequest) -> ReachRequest:
 async def begin_sign_in(api: HttpApi, req: ApiRequest) -> Response:
     """Returns the address at which a person signs in."""
     url = await api.agent.rpc(methods.ENTRANCE_BEGIN_SIGN_IN, await _sign_in_request(api, req))
-    return api.json(req, json_view(SignInAddress(url)))
+    return api.json(req, json_struct(SignInAddress(url)))
 
 
 async def finish_sign_in(api: HttpApi, req: ApiRequest) -> Response:

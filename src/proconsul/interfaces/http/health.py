@@ -1,5 +1,6 @@
 """`/v1/health/` and `/v1/status/` (`agent/health_endpoint.go`, `agent/status_endpoint.go`)."""
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import (
@@ -7,7 +8,7 @@ from proconsul.domain.catalog.types import (
     IndexedCheckServiceNodes,
     IndexedHealthChecks,
 )
-from proconsul.domain.codec.json_view import View, json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import MissingPermissionError
 from proconsul.domain.options import (
     ChecksInStateRequest,
@@ -21,6 +22,7 @@ from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_peer, query_source
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.views import member_check_view
 from proconsul.interfaces.http.wan_view import view_of_rows
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import HEALTH_SERVICES
@@ -60,15 +62,15 @@ def _checks[QueryT: QueryOptions](
         if out.datacenters:
             rows = Rows(list(zip(out.datacenters, checks, strict=False)), _check_of_member)
         else:
-            rows = Rows(checks, json_view)
+            rows = Rows(checks, json_struct)
         return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(method, request, render)
 
 
-def _check_of_member(row: tuple[str, HealthCheck]) -> View:
+def _check_of_member(row: tuple[str, HealthCheck]) -> Struct:
     datacenter, check = row
-    return json_view(check) | {"Datacenter": datacenter}
+    return member_check_view()(check, datacenter=datacenter)
 
 
 def service(api: HttpApi, req: ApiRequest) -> HandlerResult:

@@ -4,16 +4,17 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
-from msgspec import UNSET
+from msgspec import UNSET, Struct, structs
 from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_struct
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import (
     IntentionNotFoundError,
     IntentionOperationError,
     InvalidUuidError,
 )
+from proconsul.domain.golang.json import sorted_map
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, type_mismatch
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.called_sites import enforced_in
@@ -63,20 +64,15 @@ _NAMES = (
 """The fields that both the URL and the body of a write can give."""
 
 
-def view(row: ixn.Intention) -> dict[str, Any]:
+def view(row: ixn.Intention) -> Struct:
     """Returns an intention as JSON. It has either an action or permissions, as in Consul 1.9 and later."""
-    shown = json_view(row)
-    shown["Meta"] = without_note(shown["Meta"])
-    if not shown["Meta"]:
-        del shown["Meta"]
+    meta = without_note(row.meta) if row.meta else None
+    shown = structs.replace(json_struct(row), meta=sorted_map(meta) if meta else UNSET)
     if row.jwt and row.permissions == [
         EVERY_REQUEST
     ]:  # this is how servers send `allow` with a JWT
-        shown["Action"] = ixn.ALLOW
-        del shown["Permissions"]
-    elif row.permissions:
-        del shown["Action"]
-    return shown
+        return structs.replace(shown, action=ixn.ALLOW, permissions=UNSET)
+    return structs.replace(shown, action=UNSET) if row.permissions else shown
 
 
 def list_all(api: HttpApi, req: ApiRequest) -> HandlerResult:

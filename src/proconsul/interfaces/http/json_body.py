@@ -4,14 +4,15 @@
 those of `to_json` for the converted document.
 """
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from itertools import batched
 from typing import Any
 
 import msgspec
 
 from proconsul.domain.catalog.types import runs_by_size
-from proconsul.domain.golang.json import escape_html, to_json, unescaped_json
-from proconsul.runtime.encoder import join_batches
+from proconsul.domain.golang.json import escape_html, fields_of, to_json, unescaped_json
+from proconsul.runtime.encoder import BATCH_ROWS_MAX, CHUNK_BYTES, join_batches
 
 _INDENT = b"    "
 
@@ -24,6 +25,8 @@ class Rows(msgspec.Struct, frozen=True):
 
     content: Collection[Any]
     view: Callable[[Any], Any] | None = None
+    size: Callable[[Any], int] | None = None
+    """Returns the length of the strings and bytes in a row of a list, so that small rows share a call."""
 
 
 class Row(msgspec.Struct, frozen=True):
@@ -65,14 +68,13 @@ def lists_as_rows(fields: Mapping[str, Any]) -> dict[str, Any]:
 
 def report_as_rows(report: msgspec.Struct) -> dict[str, Any]:
     """Returns the fields of a report as a document whose lists are encoded in batches."""
-    fields = zip(report.__struct_encode_fields__, msgspec.structs.astuple(report), strict=True)
-    return lists_as_rows({key: value for key, value in fields if value is not msgspec.UNSET})
+    return lists_as_rows(fields_of(report))
 
 
 def _encode(value: Any, newline: bytes) -> Iterator[bytes]:
     """`newline` is a line break with the present indentation, or empty for compact JSON."""
     if isinstance(value, Rows):
-        yield from _encode_rows(value.content, value.view, newline)
+        yield from _encode_rows(value, newline)
     elif isinstance(value, dict) and is_lazy(value):
         separator = b"{"
         inner = newline and newline + _INDENT
@@ -86,32 +88,40 @@ def _encode(value: Any, newline: bytes) -> Iterator[bytes]:
         yield _format(unescaped_json(shown), newline)
 
 
-def _encode_rows(
-    rows: Collection[Any], view: Callable[[Any], Any] | None, newline: bytes
-) -> Iterator[bytes]:
-    is_map = isinstance(rows, Mapping)
+def _encode_rows(rows: Rows, newline: bytes) -> Iterator[bytes]:
+    content = rows.content
+    is_map = isinstance(content, Mapping)
     inner = newline and newline + _INDENT
-
-    def encode(run: Any) -> Iterator[bytes]:
-        if not is_map:
-            return map(unescaped_json, map(view, run) if view else run)
-        pairs = ({key: view(run[key]) if view else run[key]} for key in sorted(run))
-        return (unescaped_json(pair)[1:-1] for pair in pairs)
-
     start, end = (b"{", b"}") if is_map else (b"[", b"]")
     separator = start
-    for are_large, run in [(False, rows)] if is_map else runs_by_size(rows):
-        if are_large and view is not None:
-            for row in run:
+    for are_large, run in [(False, content)] if is_map else runs_by_size(content):
+        if are_large and rows.view is not None:
+            for shown in map(rows.view, run):
+                fields = shown if isinstance(shown, dict) else fields_of(shown)
                 yield separator + inner
-                yield from _encode(lists_as_rows(view(row)), inner)
+                yield from _encode(lists_as_rows(fields), inner)
                 separator = b","
         else:
-            for batch in join_batches(encode(run), b","):
+            for batch in _map_batches(rows, run) if is_map else _list_batches(rows, run):
                 data = _format(start + batch + end, newline)
                 yield separator + data[1 : -1 - len(newline)]  # without its brackets
                 separator = b","
-    yield newline + end if rows else separator + end
+    yield newline + end if content else separator + end
+
+
+def _map_batches(rows: Rows, run: Any) -> Iterator[bytes]:
+    pairs = ({key: rows.view(run[key]) if rows.view else run[key]} for key in sorted(run))
+    return join_batches((unescaped_json(pair)[1:-1] for pair in pairs), b",")
+
+
+def _list_batches(rows: Rows, run: Iterable[Any]) -> Iterator[bytes]:
+    """msgspec cannot stop at a limit, so one call gets several rows only if they are known to be small."""
+    for batch in batched(run, BATCH_ROWS_MAX, strict=False):
+        shown = map(rows.view, batch) if rows.view else batch
+        if rows.size and sum(map(rows.size, batch)) <= CHUNK_BYTES:
+            yield unescaped_json(list(shown))[1:-1]
+        else:
+            yield from join_batches(map(unescaped_json, shown), b",")
 
 
 def _format(unescaped: bytes, newline: bytes) -> bytes:

@@ -5,6 +5,7 @@ from urllib.parse import unquote, urlencode
 
 import msgspec
 
+from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.kv.types import (
     KV_CAS,
@@ -47,11 +48,15 @@ _RAW_HEAD = (
 
 def entry_view(row: DirEntry) -> KVPair:
     """Returns the JSON form of an entry."""
-    value = row.value or None  # Go's codec reads empty bytes as nil, and JSON shows that
+    value = bytes_of(row.raw_value) or None  # Go's codec reads empty bytes as nil
     session = row.session or msgspec.UNSET
     return KVPair(
         row.lock_index, row.key, row.flags, value, session, row.create_index, row.modify_index
     )
+
+
+def _entry_size(row: DirEntry) -> int:
+    return len(row.key) + len(row.raw_value) + len(row.session)
 
 
 def get(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -96,7 +101,7 @@ def _get(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResul
             head = api.meta(out)
             if not out.entries:
                 return Response(404, b"", head)
-            return api.json(req, Rows(out.entries, entry_view), head, cache=True)
+            return api.json(req, Rows(out.entries, entry_view, _entry_size), head, cache=True)
 
         return api.query(methods.KVS_LIST, request, render_tree, heed_max_stale=False)
     req.required_rest("Missing key name")
@@ -108,7 +113,7 @@ def _get(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResul
         if req.params and req.has("raw"):
             return Response(200, out.entries[0].value, head + _RAW_HEAD)
         if len(out.entries[0].raw_value) > SHORT_BYTES:
-            return api.json(req, Rows(out.entries, entry_view), head, cache=True)
+            return api.json(req, Rows(out.entries, entry_view, _entry_size), head, cache=True)
         return api.json(req, [entry_view(out.entries[0])], head)
 
     return api.query(methods.KVS_GET, request, render, heed_max_stale=False)
@@ -123,7 +128,7 @@ def _list_keys(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Handle
         head = api.meta(out)
         if not out.keys and req.rest:
             return Response(404, b"", head)
-        return api.json(req, Rows(out.keys or []), head, cache=True)
+        return api.json(req, Rows(out.keys or [], size=len), head, cache=True)
 
     return api.query(methods.KVS_LIST_KEYS, request, render, heed_max_stale=False)
 

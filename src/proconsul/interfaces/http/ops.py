@@ -10,7 +10,7 @@ from typing import Any
 from proconsul.agent.events import VERSION_MAX, FiredEvent, ReceivedEvent, check_event, encode_event
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.catalog.definitions import multierror
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.golang.parse import parse_fields
 from proconsul.domain.operator.types import EventFireRequest, KeyringRequest, KeyringResponse
@@ -40,7 +40,7 @@ _DIGITS = re.compile(r"[+-]?[0-9]{1,18}")
 
 async def list_keys(api: HttpApi, req: ApiRequest) -> Response:
     """Lists the gossip keys of all pools."""
-    return api.json(req, [json_view(pool) for pool in await _keyring(api, req, "list")])
+    return api.json(req, [json_struct(pool) for pool in await _keyring(api, req, "list")])
 
 
 async def install_key(api: HttpApi, req: ApiRequest) -> Response:

@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_json
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering import requests as pr
@@ -35,7 +35,7 @@ async def generate_token(api: HttpApi, req: ApiRequest) -> Response:
             "PeerName is required in the payload when generating a new peering token."
         )
     response = await _if_supported(api.agent.rpc(methods.PEERING_GENERATE_TOKEN, request))
-    return api.json(req, json_view(response))
+    return api.json(req, json_struct(response))
 
 
 async def establish(api: HttpApi, req: ApiRequest) -> Response:
@@ -90,7 +90,7 @@ async def imported_services(api: HttpApi, req: ApiRequest) -> Response:
 
 async def _services(api: HttpApi, req: ApiRequest, method: Method) -> Response:
     def render(out: pr.IndexedExports | pr.IndexedImports) -> Response:
-        return api.json(req, Rows(out.services or [], json_view), api.meta(out))
+        return api.json(req, Rows(out.services or [], json_struct), api.meta(out))
 
     request = DCSpecificRequest(**query_options(req, api.config))
     return await _if_supported(complete(api.query(method, request, render)))
@@ -123,4 +123,4 @@ def _view(row: Peering) -> dict[str, Any]:
     """Consul's JSON has these two objects even if the row lacks them."""
     status = row.stream_status or StreamStatus()
     remote = row.remote or RemoteInfo()
-    return json_view(replace(row, stream_status=status, remote=remote))
+    return json_struct(replace(row, stream_status=status, remote=remote))

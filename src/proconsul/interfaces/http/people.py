@@ -6,7 +6,7 @@ import msgspec
 
 from proconsul.domain.acl.people import NAME, NAME_RULE, folded
 from proconsul.domain.acl.ssh_access import SshChange, SshChangeRequest
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.mesh.ca.people import AddPersonRequest, IdentityRequest, RemovePersonRequest
 from proconsul.domain.options import DCSpecificRequest
@@ -56,7 +56,7 @@ async def add(api: HttpApi, req: ApiRequest) -> Response:
         raise HttpError(
             501, "a server is too old to add people: upgrade this site's and the primary's"
         ) from None
-    return api.json(req, json_view(added))
+    return api.json(req, json_struct(added))
 
 
 async def set_ssh_access(api: HttpApi, req: ApiRequest) -> Response:

@@ -5,7 +5,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import QueryNotFoundError
 from proconsul.domain.options import DCSpecificRequest, QueryMeta, QueryOptions, QuerySource
 from proconsul.domain.queries import types as q
@@ -33,7 +33,7 @@ def list_all(api: HttpApi, req: ApiRequest) -> HandlerResult:
     request = DCSpecificRequest(**query_options(req, api.config))
 
     def render(out: q.IndexedPreparedQueries) -> Response:
-        return api.json(req, Rows(out.queries or (), json_view), api.meta(out, request))
+        return api.json(req, Rows(out.queries or (), json_struct), api.meta(out, request))
 
     return api.query(methods.PREPARED_QUERY_LIST, request, render)
 
@@ -67,7 +67,9 @@ async def get(api: HttpApi, req: ApiRequest) -> Response:
     options = query_options(req, api.config)
     request = q.PreparedQuerySpecificRequest(query_id=req.rest, **options)
     out = await _query(api, methods.PREPARED_QUERY_GET, request)
-    return api.json(req, [json_view(query) for query in out.queries or ()], api.meta(out, request))
+    return api.json(
+        req, [json_struct(query) for query in out.queries or ()], api.meta(out, request)
+    )
 
 
 async def execute(api: HttpApi, req: ApiRequest) -> Response:
@@ -111,7 +113,7 @@ async def explain(api: HttpApi, req: ApiRequest) -> Response:
     """Returns the `Query` that a name would run, with its template filled in."""
     request = _request(api, req)
     out = await _query(api, methods.PREPARED_QUERY_EXPLAIN, request)
-    body = {"Query": json_view(out.query), **meta_view(out, consistency_of(request))}
+    body = {"Query": json_struct(out.query), **meta_view(out, consistency_of(request))}
     return api.json(req, body, api.meta(out, request))
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -34,7 +34,7 @@ async def review(api: HttpApi, req: ApiRequest) -> Response:
         request = await api.decode(decode_review, req.request.body)
     request = replace(request, datacenter=api.datacenter(req), token=api.token(req))
     try:
-        return api.json(req, json_view(await api.agent.rpc(methods.CONFIG_ENTRY_REVIEW, request)))
+        return api.json(req, json_struct(await api.agent.rpc(methods.CONFIG_ENTRY_REVIEW, request)))
     except UnknownMethodError:
         raise HttpError(
             501, "A server runs Consul or an older release, which reviews nothing"

@@ -11,7 +11,7 @@ from proconsul.domain.catalog.types import (
     CRITICAL,
     SERF_CHECK_ID,
 )
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.fields import declared_fields
 from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.kv.session import (
@@ -141,7 +141,7 @@ async def renew(api: HttpApi, req: ApiRequest) -> Response:
     out = await api.agent.rpc(methods.SESSION_RENEW, request)
     if out.sessions is None:
         raise HttpError(404, f"Session id '{request.session_id}' not found")
-    return api.json(req, [json_view(session) for session in out.sessions])
+    return api.json(req, [json_struct(session) for session in out.sessions])
 
 
 def info(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -166,7 +166,7 @@ def _listed[QueryT: QueryOptions](
     api: HttpApi, req: ApiRequest, method: Method[QueryT, IndexedSessions], request: QueryT
 ) -> HandlerResult:
     def render(out: IndexedSessions) -> Response:
-        return api.json(req, Rows(out.sessions or (), json_view), api.meta(out))
+        return api.json(req, Rows(out.sessions or (), json_struct), api.meta(out))
 
     return api.query(method, request, render, heed_max_stale=False)
 

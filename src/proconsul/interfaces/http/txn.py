@@ -12,7 +12,7 @@ from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.base import GoStruct, Uint64, raw_bytes
 from proconsul.domain.catalog.addresses import service_address_problem
 from proconsul.domain.catalog.types import HealthCheck, Node, NodeService, Weights
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import OutcomeUnknownError
 from proconsul.domain.fields import Tag, tagged
 from proconsul.domain.golang.parse import GoDecodeError, parse_as
@@ -196,7 +196,7 @@ def _result(result: TxnResult) -> dict[str, Any]:
     if result.kv is not None:
         return {"KV": entry_view(result.kv)}
     if result.node is not None:
-        return {"Node": json_view(result.node)}
+        return {"Node": json_struct(result.node)}
     if result.service is not None:
-        return {"Service": json_view(result.service, nulls=True)}
-    return {"Check": json_view(result.check, nulls=True)} if result.check is not None else {}
+        return {"Service": json_struct(result.service, nulls=True)}
+    return {"Check": json_struct(result.check, nulls=True)} if result.check is not None else {}

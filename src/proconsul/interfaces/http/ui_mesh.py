@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Any
 
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.json_body import Rows, lists_as_rows
@@ -30,7 +30,7 @@ async def gateway_intentions(api: HttpApi, req: ApiRequest) -> Response:
     name = req.required_rest("Missing gateway name")
     options = query_options(req, api.config)
     out = await intentions_behind(partial(query_any_server, api), name, options)
-    return api.json(req, Rows(out.intentions or [], json_view), api.meta(out))
+    return api.json(req, Rows(out.intentions or [], json_struct), api.meta(out))
 
 
 async def service_topology(api: HttpApi, req: ApiRequest) -> Response:

@@ -1,4 +1,4 @@
-"""The JSON of the agent's own endpoints, where Consul sends the structs of its API client.
+"""The JSON of the agent's own endpoints, where Consul sends the structs of its API client, and of groups.
 
 All other responses use `domain.codec.json_view`.
 """
@@ -8,15 +8,33 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any
 
-from proconsul.domain.api.client_json import check_for_client, in_client_order
-from proconsul.domain.catalog.types import CONNECT_PROXY, DEFAULT_WEIGHTS, HealthCheck, NodeService
-from proconsul.domain.codec.json_view import View, compile_view, json_view
-from proconsul.domain.fields import declared_fields
-from proconsul.domain.golang.hashstructure import NamedStruct, go_hash
-from proconsul.domain.golang.json import to_json
+from msgspec import UNSET, Struct, UnsetType
 
-_OMITTED_IF_EMPTY = ("CreateIndex", "ModifyIndex", "Proxy", "Connect")
+from proconsul.domain.api.client_json import check_for_client, in_client_order
+from proconsul.domain.base import GoStruct
+from proconsul.domain.catalog.types import (
+    CONNECT_PROXY,
+    DEFAULT_WEIGHTS,
+    ConnectProxyConfig,
+    HealthCheck,
+    NodeService,
+    Upstream,
+)
+from proconsul.domain.codec.json_view import View, compile_view, json_fields
+from proconsul.domain.fields import Tag, declared_fields
+from proconsul.domain.golang.hashstructure import NamedStruct, go_hash
+from proconsul.domain.golang.json import fields_of, to_json
+
 _ALWAYS_IN_UPSTREAM = frozenset({"DestinationName", "MeshGateway"})
+_GIVEN = (
+    "weights",
+    "create_index",
+    "modify_index",
+    "content_hash",
+    "proxy",
+    "connect",
+    "datacenter",
+)
 _PLAIN = frozenset(
     {"ID", "Service", "Tags", "Meta", "Port", "Address", "Weights", "EnableTagOverride"}
 )
@@ -28,20 +46,21 @@ _ZEROS: View = {
 """The other fields that Consul 1.16 hashes."""
 
 
-def agent_service(row: NodeService, content_hash: str = "") -> View:
+def agent_service(
+    row: NodeService, content_hash: str = "", datacenter: str | UnsetType = UNSET
+) -> Struct:
     """Returns a local service in the form of Consul's API client (`buildAgentService`)."""
-    view = _service_view()(row)
     weights = row.weights or DEFAULT_WEIGHTS
-    view["Meta"] = view["Meta"] or {}
-    view["Weights"] = {"Passing": max(weights.passing, 1), "Warning": weights.warning}
-    view["Proxy"] = _proxy(view["Proxy"]) if row.kind == CONNECT_PROXY or row.is_gateway else None
-    view["Connect"] = {"Native": True} if row.connect.native else None
-    if content_hash:
-        view = in_client_order(view | {"ContentHash": content_hash})
-    for key in _OMITTED_IF_EMPTY:
-        if not view[key]:
-            del view[key]
-    return view
+    return _service_view()(
+        row,
+        weights={"Passing": max(weights.passing, 1), "Warning": weights.warning},
+        create_index=row.create_index or UNSET,
+        modify_index=row.modify_index or UNSET,
+        content_hash=content_hash or UNSET,
+        proxy=_proxy(row.proxy) if row.kind == CONNECT_PROXY or row.is_gateway else UNSET,
+        connect={"Native": True} if row.connect.native else UNSET,
+        datacenter=datacenter,
+    )
 
 
 def service_hash(row: NodeService) -> str:
@@ -49,32 +68,58 @@ def service_hash(row: NodeService) -> str:
 
     Other services get SHA-256, which is much faster here.
     """
-    view = agent_service(row)
+    view = fields_of(agent_service(row))
     if len(encoded := to_json(view)) > _PLAIN_BYTES_MAX or view.keys() - _PLAIN:
         return hashlib.sha256(encoded).digest()[:8].hex()
-    fields = _ZEROS | view | {"Weights": NamedStruct("AgentWeights", view["Weights"])}
+    weights = NamedStruct("AgentWeights", view["Weights"])
+    fields = _ZEROS | view | {"Meta": row.meta or {}, "Weights": weights}
     return f"{go_hash(NamedStruct('AgentService', fields)):x}"
 
 
+class _AddedFields(GoStruct, frozen=True):
+    """The fields that responses add to rows of the catalog."""
+
+    content_hash: str
+    datacenter: str
+
+
 @cache
-def _service_view() -> Callable[[NodeService], View]:
-    fields = {field.encode_name: field for field in declared_fields(NodeService)}
-    return compile_view(in_client_order(fields).values())
+def _service_view() -> Callable[..., Struct]:
+    declared = (*declared_fields(NodeService), *declared_fields(_AddedFields))
+    fields = {field.encode_name: field for field in declared}
+    fields["Meta"] = fields["Meta"]._replace(tags=Tag.NEVER_NULL)
+    return compile_view(in_client_order(fields).values(), given=_GIVEN)
 
 
-def _proxy(view: View) -> View:
-    """Omits the empty fields of upstreams."""
-    upstreams = [
-        {key: value for key, value in upstream.items() if value or key in _ALWAYS_IN_UPSTREAM}
-        for upstream in view.get("Upstreams", ())
-    ]
-    return view | {"Upstreams": upstreams} if upstreams else view
+def _proxy(proxy: ConnectProxyConfig) -> Struct:
+    view, upstream_view = _proxy_views()
+    return view(proxy, upstreams=list(map(upstream_view, proxy.upstreams or ())) or UNSET)
+
+
+@cache
+def _proxy_views() -> tuple[Callable[..., Struct], Callable[..., Struct]]:
+    """Returns the views of a proxy and of an upstream, whose empty fields the client omits."""
+    upstream = (
+        field
+        if field.encode_name in _ALWAYS_IN_UPSTREAM
+        else field._replace(tags=field.tags | Tag.OMIT_EMPTY)
+        for field in declared_fields(Upstream)
+    )
+    proxy_view = compile_view(declared_fields(ConnectProxyConfig), given=("upstreams",))
+    return proxy_view, compile_view(upstream)
 
 
 def agent_health_check(row: HealthCheck) -> View:
     """Returns a check for `/v1/agent/health/service/`, which has Go's zero values in some fields."""
     zeros = {"Type": "", "Definition": None, "CreateIndex": 0, "ModifyIndex": 0}
-    return check_for_client(json_view(row) | zeros | {"ServiceTags": row.service_tags or None})
+    return check_for_client(json_fields(row) | zeros | {"ServiceTags": row.service_tags or None})
+
+
+@cache
+def member_check_view() -> Callable[..., Struct]:
+    """Returns the view of a check in the response of a group, which also takes its `datacenter`."""
+    _, datacenter = declared_fields(_AddedFields)
+    return compile_view((*declared_fields(HealthCheck), datacenter), given=("datacenter",))
 
 
 def member(row: Any) -> dict[str, Any]:

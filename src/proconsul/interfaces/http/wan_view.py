@@ -6,6 +6,7 @@ Rows are translated while they are encoded. So long lists work in batches, and c
 from collections.abc import Callable
 from functools import cache
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.config.runtime import RuntimeConfig
@@ -15,7 +16,7 @@ from proconsul.domain.catalog.tagged_addresses import (
     wan_port,
 )
 from proconsul.domain.catalog.types import CheckServiceNode, Node, NodeService, ServiceNode
-from proconsul.domain.codec.json_view import View, json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.options import CatalogMeta
 
 type _Row = Node | NodeService | ServiceNode | CheckServiceNode
@@ -23,14 +24,14 @@ type _Row = Node | NodeService | ServiceNode | CheckServiceNode
 
 def view_for(
     config: RuntimeConfig, datacenter: str, *, is_imported: bool = False
-) -> Callable[..., View]:
-    """Returns `json_view`, or its translating variant, for the nodes and services of a datacenter."""
+) -> Callable[..., Struct]:
+    """Returns `json_struct`, or its translating variant, for the nodes and services of a datacenter."""
     is_remote = is_imported or datacenter not in ("", config.datacenter)
-    return _wan_view if config.translate_wan_addrs and is_remote else json_view
+    return _wan_view if config.translate_wan_addrs and is_remote else json_struct
 
 
-def view_of_rows(config: RuntimeConfig, datacenter: str, out: CatalogMeta) -> Callable[..., View]:
-    """Returns `json_view`, or its translating variant, for the rows of a response.
+def view_of_rows(config: RuntimeConfig, datacenter: str, out: CatalogMeta) -> Callable[..., Struct]:
+    """Returns `json_struct`, or its translating variant, for the rows of a response.
 
     In the response of a group, each row's own datacenter decides whether its addresses are translated.
     """
@@ -40,18 +41,18 @@ def view_of_rows(config: RuntimeConfig, datacenter: str, out: CatalogMeta) -> Ca
 
 
 @cache
-def _member_view(own_datacenter: str) -> Callable[..., View]:
+def _member_view(own_datacenter: str) -> Callable[..., Struct]:
     """Returns the same function each time, so that equal documents share their encoding."""
 
-    def view(row: Node | ServiceNode | CheckServiceNode, nulls: bool = False) -> View:
+    def view(row: Node | ServiceNode | CheckServiceNode, nulls: bool = False) -> Struct:
         node = row.node if isinstance(row, CheckServiceNode) else row
-        return json_view(row if node.datacenter == own_datacenter else _translate(row), nulls)
+        return json_struct(row if node.datacenter == own_datacenter else _translate(row), nulls)
 
     return view
 
 
-def _wan_view(row: _Row, nulls: bool = False) -> View:
-    return json_view(_translate(row), nulls)
+def _wan_view(row: _Row, nulls: bool = False) -> Struct:
+    return json_struct(_translate(row), nulls)
 
 
 def _translate(row: _Row) -> _Row:

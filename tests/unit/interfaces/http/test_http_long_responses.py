@@ -15,6 +15,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.catalog import coordinate as co
 from proconsul.domain.catalog import types as c
+from proconsul.domain.codec.json_view import json_struct, json_view
 from proconsul.domain.federation import states as f
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import session as s
@@ -206,8 +207,24 @@ def test_any_document_has_the_bytes_of_its_plain_form(rows: Any, other: Any) -> 
 
 
 def test_text_that_is_not_utf_8_is_replaced_in_long_responses_too() -> None:
-    many = ["a\udcff", "<"] * 100
-    assert b"".join(encode_json(Rows(many))) == to_json(many)
+    many = ["a\udcff", "<\ufffd"] * 100
+    expected = b"[%s]" % b",".join([b'"a\\ufffd","\\u003c\xef\xbf\xbd"'] * 100)
+    assert b"".join(encode_json(Rows(many))) == expected
+    assert b"".join(encode_json(Rows(many, size=len))) == expected
+
+
+@pytest.mark.parametrize("value", ["v", "v" * 3000, "\udcff"], ids=["short", "long", "not UTF-8"])
+def test_the_maps_of_a_row_are_sorted(value: str) -> None:
+    node = c.Node(meta={"b": value, "a": "<"})
+    assert to_json({"a": "<", "b": value}) in b"".join(encode_json(Rows([node], json_struct)))
+    assert list(json_view(node)["Meta"].items()) == [("a", "<"), ("b", value)]
+
+
+def test_rows_of_a_known_size_share_a_batch_only_if_they_are_small() -> None:
+    keys = ["k"] * 40 + ["k" * 100_000] * 3
+    batches = list(encode_json(Rows(keys, size=len)))
+    assert b"".join(batches) == to_json(keys)
+    assert max(map(len, batches)) < 110_000
 
 
 @pytest.mark.parametrize(

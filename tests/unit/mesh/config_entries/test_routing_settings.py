@@ -1,5 +1,6 @@
 """The later settings of routing and JWTs: their JSON, their errors, and what other readers make of them."""
 
+import json
 from typing import Any
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.golang.json import to_json
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries.forms import from_map, make
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
@@ -149,7 +151,8 @@ def test_readers_that_know_no_jwt_deny_all_sources_of_the_destination(mesh: TwoD
     rows = mesh.dc1.handle(methods.INTENTION_MATCH, MATCH).matches[0]
     replicated = as_rows(*mesh.dc1.store.intentions.stored().value)
     assert [row.action for row in (*rows, *replicated)] == ["deny"] * 4
-    assert [(shown["Action"], shown["JWT"]) for shown in map(view, rows)] == [("allow", JWT)] * 2
+    shown = json.loads(to_json(list(map(view, rows))))
+    assert [(row["Action"], row["JWT"]) for row in shown] == [("allow", JWT)] * 2
 
 
 @pytest.mark.parametrize(("policy", "allows"), [("write", True), ("read", False)])

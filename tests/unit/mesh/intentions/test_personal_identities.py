@@ -1,5 +1,6 @@
 """Only an intention that names an identity of people admits it (docs/design/certificates.md)."""
 
+import json
 from itertools import product
 from random import Random
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ from proconsul.domain.federation.branch_rows import reported_by
 from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.golang.json import to_json
 from proconsul.domain.mesh.ca import spiffe
 from proconsul.domain.mesh.ca.anchors import person_tag
 from proconsul.domain.mesh.ca.personal_identities import PersonalIdentities
@@ -122,7 +124,11 @@ async def built_in_proxy(
     certificates = Mock(datacenter="dc1", trust_domain="t.consul", ready=AsyncMock())
     proxy = InboundListener("db", agent, certificates, Metrics())
     await proxy.take_intentions(
-        {"db": [models.Intention.from_raw(view(row)) for row in rows_of(rules)]}
+        {
+            "db": [
+                models.Intention.from_raw(json.loads(to_json(view(row)))) for row in rows_of(rules)
+            ]
+        }
     )
     anchors = {"InBranch": in_branch, "PersonalIdentities": [person_tag(personal)]}
     proxy.expect_anchors()

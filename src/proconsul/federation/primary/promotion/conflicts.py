@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import bytes_of
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.diagnosis.causes import health
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.deletions import InheritedKeysRequest
@@ -172,7 +172,7 @@ def _conflicts(rows: _Comparison, promotion: Promotion, datacenter: str) -> Step
         if other is None or rows.version(other) != rows.version(row):
             difference = "only-here" if other is None else "different"
             superseded = row.modify_index <= copied_index or rows.has_expired(row)
-            text = to_json(json_view(row)).decode()
+            text = to_json(json_struct(row)).decode()
             found.append(
                 Conflict(
                     epoch=promotion.epoch,

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.rules import RulesError
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_fields, json_struct
 from proconsul.domain.error_decoder import AclRowMissingError
 from proconsul.domain.errors import AclNotFoundError, BootstrapClosedError
 from proconsul.domain.federation.promotion import RolesRequest
@@ -109,14 +109,14 @@ async def bootstrap(api: HttpApi, req: ApiRequest) -> Response:
         token = await api.agent.rpc(methods.ACL_BOOTSTRAP_TOKENS, request)
     except BootstrapClosedError as error:
         raise HttpError(403, f"Permission denied: {error}") from error
-    return api.json(req, {"ID": token.secret_id} | json_view(token))
+    return api.json(req, {"ID": token.secret_id} | json_fields(token))
 
 
 async def replication(api: HttpApi, req: ApiRequest) -> Response:
     """Reports how a secondary copies ACLs."""
     request = DCSpecificRequest(**query_options(req, api.config))
     status = await api.agent.rpc(methods.ACL_REPLICATION_STATUS, request)
-    return api.json(req, json_view(status))
+    return api.json(req, json_struct(status))
 
 
 # --- policies
@@ -126,7 +126,7 @@ async def policies(api: HttpApi, req: ApiRequest) -> Response:
     """Lists the policies."""
     request = r.ACLPolicyListRequest(include_unstored=True, **query_options(req, api.config))
     out = await call_acl(api, methods.ACL_POLICY_LIST, request)
-    rows = Rows(out.policies or (), json_view)
+    rows = Rows(out.policies or (), json_struct)
     return api.json(req, rows, api.meta(out))
 
 
@@ -171,13 +171,13 @@ async def _read_policy(api: HttpApi, req: ApiRequest, **selector: Any) -> Respon
     out = await call_acl(api, methods.ACL_POLICY_READ, request)
     if out.policy is None:
         raise not_found("policy", api.meta(out))
-    return api.json(req, json_view(out.policy), api.meta(out))
+    return api.json(req, json_struct(out.policy), api.meta(out))
 
 
 async def _set_policy(api: HttpApi, req: ApiRequest, row: t.ACLPolicy) -> Response:
     request = r.ACLPolicySetRequest(policy=row, cas=req.cas(), **await acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_POLICY_SET, request)
-    return api.json(req, json_view(stored))
+    return api.json(req, json_struct(stored))
 
 
 # --- roles
@@ -187,7 +187,7 @@ async def roles(api: HttpApi, req: ApiRequest) -> Response:
     """Lists the roles."""
     request = r.ACLRoleListRequest(policy=req.first("policy"), **query_options(req, api.config))
     out = await call_acl(api, methods.ACL_ROLE_LIST, request)
-    return api.json(req, Rows(out.roles or (), json_view), api.meta(out))
+    return api.json(req, Rows(out.roles or (), json_struct), api.meta(out))
 
 
 async def role(api: HttpApi, req: ApiRequest) -> Response:
@@ -215,7 +215,7 @@ async def _read_role(api: HttpApi, req: ApiRequest, **selector: Any) -> Response
     out = await call_acl(api, methods.ACL_ROLE_READ, request)
     if out.role is None:
         raise not_found("role")
-    return api.json(req, json_view(out.role), api.meta(out))
+    return api.json(req, json_struct(out.role), api.meta(out))
 
 
 async def set_role(api: HttpApi, req: ApiRequest) -> Response:
@@ -228,7 +228,7 @@ async def set_role(api: HttpApi, req: ApiRequest) -> Response:
     )
     stored = await api.agent.rpc(methods.ACL_ROLE_SET, request)
     require_templates_kept(row, stored, f"role {stored.id}")
-    return api.json(req, json_view(stored))
+    return api.json(req, json_struct(stored))
 
 
 # --- rules from before Consul 1.4

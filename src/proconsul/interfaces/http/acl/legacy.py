@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.parse import parse_fields
 from proconsul.domain.options import DCSpecificRequest
@@ -62,7 +62,7 @@ async def destroy(api: HttpApi, req: ApiRequest) -> Response:
 async def info(api: HttpApi, req: ApiRequest) -> Response:
     """Returns a list with one legacy token, or an empty one."""
     out = await _get(api, req)
-    return api.json(req, [json_view(acl) for acl in out.acls or ()], api.meta(out))
+    return api.json(req, [json_struct(acl) for acl in out.acls or ()], api.meta(out))
 
 
 async def clone(api: HttpApi, req: ApiRequest) -> Response:
@@ -79,7 +79,7 @@ async def every(api: HttpApi, req: ApiRequest) -> Response:
     """Lists the legacy tokens, with their secrets."""
     request = DCSpecificRequest(**_options(api, req))
     out = await call_acl(api, methods.ACL_LIST, request)
-    return api.json(req, Rows(out.acls or (), json_view), api.meta(out))
+    return api.json(req, Rows(out.acls or (), json_struct), api.meta(out))
 
 
 async def _get(api: HttpApi, req: ApiRequest) -> r.IndexedACLs:

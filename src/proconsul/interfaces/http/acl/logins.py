@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.api.json_decode import decode_json
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.interfaces.http.acl.endpoints import (
     call_acl,
     decoded,
@@ -37,7 +37,7 @@ async def login(api: HttpApi, req: ApiRequest) -> Response:
         auth = await api.decode(partial(decode_json, type_=r.ACLLoginParams), req.request.body)
     request = r.ACLLoginRequest(datacenter=api.datacenter(req), auth=auth)
     stored = await api.agent.rpc(methods.ACL_LOGIN, request)
-    return api.json(req, json_view(stored))
+    return api.json(req, json_struct(stored))
 
 
 async def oidc_auth_url(api: HttpApi, req: ApiRequest) -> Response:
@@ -48,7 +48,7 @@ async def oidc_auth_url(api: HttpApi, req: ApiRequest) -> Response:
         )
     request = r.ACLOIDCAuthURLRequest(datacenter=api.config.identity.datacenter, auth=auth)
     url = await api.agent.rpc(methods.ACL_OIDC_AUTH_URL, request)
-    return api.json(req, json_view(SignInAddress(url)))
+    return api.json(req, json_struct(SignInAddress(url)))
 
 
 async def oidc_callback(api: HttpApi, req: ApiRequest) -> Response:
@@ -61,7 +61,7 @@ async def oidc_callback(api: HttpApi, req: ApiRequest) -> Response:
     request = r.ACLOIDCCallbackRequest(datacenter=here, auth=auth)
     stored = await api.agent.rpc(methods.ACL_OIDC_CALLBACK, request)
     await _await_replication(api, stored.secret_id)
-    return api.json(req, json_view(stored))
+    return api.json(req, json_struct(stored))
 
 
 async def _await_replication(api: HttpApi, secret: str) -> None:
@@ -91,7 +91,7 @@ async def rules(api: HttpApi, req: ApiRequest) -> Response:
         auth_method=req.first("authmethod"), **query_options(req, api.config)
     )
     out = await call_acl(api, methods.ACL_BINDING_RULE_LIST, request)
-    return api.json(req, Rows(out.binding_rules or (), json_view), api.meta(out))
+    return api.json(req, Rows(out.binding_rules or (), json_struct), api.meta(out))
 
 
 async def delete_rule(api: HttpApi, req: ApiRequest) -> Response:
@@ -110,14 +110,14 @@ async def rule(api: HttpApi, req: ApiRequest) -> Response:
     out = await call_acl(api, methods.ACL_BINDING_RULE_READ, request)
     if out.binding_rule is None:
         raise not_found("binding rule")
-    return api.json(req, json_view(out.binding_rule), api.meta(out))
+    return api.json(req, json_struct(out.binding_rule), api.meta(out))
 
 
 async def auth_methods(api: HttpApi, req: ApiRequest) -> Response:
     """Lists the auth methods."""
     request = r.ACLAuthMethodListRequest(**query_options(req, api.config))
     out = await call_acl(api, methods.ACL_AUTH_METHOD_LIST, request)
-    rows = [json_view(row) for row in out.auth_methods or ()]
+    rows = [json_struct(row) for row in out.auth_methods or ()]
     return api.json(req, rows, api.meta(out))
 
 
@@ -137,7 +137,7 @@ async def auth_method(api: HttpApi, req: ApiRequest) -> Response:
     out = await call_acl(api, methods.ACL_AUTH_METHOD_READ, request)
     if out.auth_method is None:
         raise not_found("auth method")
-    return api.json(req, json_view(out.auth_method), api.meta(out))
+    return api.json(req, json_struct(out.auth_method), api.meta(out))
 
 
 async def set_rule(api: HttpApi, req: ApiRequest) -> Response:
@@ -149,7 +149,7 @@ async def set_rule(api: HttpApi, req: ApiRequest) -> Response:
         binding_rule=replace(row, id=req.rest), cas=req.cas(), **api.write_options(req)
     )
     stored = await api.agent.rpc(methods.ACL_BINDING_RULE_SET, request)
-    return api.json(req, json_view(stored))
+    return api.json(req, json_struct(stored))
 
 
 async def set_auth_method(api: HttpApi, req: ApiRequest) -> Response:
@@ -160,4 +160,4 @@ async def set_auth_method(api: HttpApi, req: ApiRequest) -> Response:
     row = replace(row, name=row.name or req.rest)
     request = r.ACLAuthMethodSetRequest(auth_method=row, cas=req.cas(), **api.write_options(req))
     stored = await api.agent.rpc(methods.ACL_AUTH_METHOD_SET, request)
-    return api.json(req, json_view(stored))
+    return api.json(req, json_struct(stored))

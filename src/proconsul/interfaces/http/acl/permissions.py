@@ -11,7 +11,7 @@ from proconsul.domain.acl.enforce import ACLAuthorizationRequest
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import InvalidLevelError, RulesError
 from proconsul.domain.catalog.validate import is_uuid
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import AclNotFoundError, DomainError, PermissionDeniedError
 from proconsul.domain.golang.parse import GoDecodeError, decode_text
 from proconsul.interfaces.http.api import HttpApi
@@ -31,7 +31,7 @@ async def check_rules(api: HttpApi, req: ApiRequest) -> Response:
     (await api.agent.access.authorizer(api.token(req))).require("acl:read")
     with refusing(GoDecodeError):
         text = decode_text(req.request.body)
-    return api.json(req, json_view(await compute(_checked, text)))
+    return api.json(req, json_struct(await compute(_checked, text)))
 
 
 def _checked(text: str) -> RulesCheck:

@@ -5,7 +5,7 @@ from functools import partial
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.templates import TEMPLATES, find_template, render_template
 from proconsul.domain.api.json_decode import decode_json
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import DomainError
 from proconsul.interfaces.http.acl.endpoints import decoded
 from proconsul.interfaces.http.api import HttpApi
@@ -34,7 +34,7 @@ async def preview(api: HttpApi, req: ApiRequest) -> Response:
     variables = await decoded(api, read, req, "Variables") if req.request.body else None
     with refusing(DomainError):
         policy = render_template(t.ACLTemplatedPolicy(req.rest, variables))
-    return api.json(req, json_view(policy.hashed()))
+    return api.json(req, json_struct(policy.hashed()))
 
 
 async def _require_acl_read(api: HttpApi, req: ApiRequest) -> None:

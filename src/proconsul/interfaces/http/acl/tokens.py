@@ -15,7 +15,7 @@ from proconsul.domain.acl.enforce import (
 )
 from proconsul.domain.acl.identities import is_of_service
 from proconsul.domain.api.json_decode import decode_struct
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_fields, json_struct
 from proconsul.domain.errors import AclNotFoundError, DomainError
 from proconsul.domain.golang.parse import parse_as
 from proconsul.interfaces.http.acl import bodies
@@ -62,7 +62,7 @@ async def tokens(api: HttpApi, req: ApiRequest) -> Response:
     found = out.tokens or []
     if service:
         found = [token for token in found if is_of_service(token, service)]
-    return api.json(req, Rows(found, json_view), api.meta(out))
+    return api.json(req, Rows(found, json_struct), api.meta(out))
 
 
 async def create_token(api: HttpApi, req: ApiRequest) -> Response:
@@ -114,12 +114,12 @@ async def _read_token(api: HttpApi, req: ApiRequest, token_id: str, id_type: str
     if out.token is None:
         raise HttpError(403, f"token does not exist: {AclNotFoundError.MESSAGE}", api.meta(out))
     if id_type == t.ID_SECRET or not req.has("expanded"):
-        return api.json(req, json_view(out.token), api.meta(out))
+        return api.json(req, json_struct(out.token), api.meta(out))
     options |= {"min_query_index": 0}
     roles, policies = await linked_rows(partial(call_acl, api), out.token, options)
-    view = json_view(out.token) | {
-        "ExpandedPolicies": Rows(policies, json_view),
-        "ExpandedRoles": Rows(roles, json_view),
+    view = json_fields(out.token) | {
+        "ExpandedPolicies": Rows(policies, json_struct),
+        "ExpandedRoles": Rows(roles, json_struct),
         "AgentACLDefaultPolicy": "allow" if api.config.acl.default_policy != "deny" else "deny",
         "AgentACLDownPolicy": api.config.acl.down_policy,
         "ResolvedByAgent": api.config.node_name,
@@ -133,7 +133,7 @@ async def _set_token(api: HttpApi, req: ApiRequest, row: t.ACLToken, *, create: 
     )
     stored = await api.agent.rpc(methods.ACL_TOKEN_SET, request)
     require_templates_kept(row, stored, f"token {stored.accessor_id}")
-    return api.json(req, json_view(stored))
+    return api.json(req, json_struct(stored))
 
 
 async def clone_token(api: HttpApi, req: ApiRequest) -> Response:
@@ -141,7 +141,7 @@ async def clone_token(api: HttpApi, req: ApiRequest) -> Response:
     row = replace(await decoded(api, bodies.read_token, req, "Token"), accessor_id=req.rest)
     request = r.ACLTokenSetRequest(acl_token=row, create=True, **await acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_TOKEN_CLONE, request)
-    return api.json(req, json_view(stored))
+    return api.json(req, json_struct(stored))
 
 
 REQUESTS_MAX = 64
@@ -163,7 +163,7 @@ async def authorize(api: HttpApi, req: ApiRequest) -> Response:
         authorizer = await api.agent.access.authorizer(api.token(req))
         with refusing(DomainError):
             found = authorize_all(authorizer, requests)
-    return api.json(req, [json_view(result) for result in found])
+    return api.json(req, [json_struct(result) for result in found])
 
 
 def _requests(body: bytes) -> list[ACLAuthorizationRequest]:
