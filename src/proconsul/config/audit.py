@@ -9,7 +9,7 @@ from typing import Any
 from proconsul.config.errors import SettingError
 from proconsul.config.merge import Merged
 from proconsul.settings.telemetry import AuditSection, AuditSink
-from proconsul.telemetry.logs import FILE_AGE_S
+lazy from proconsul.telemetry.logs import FILE_AGE_S
 
 _MODE = re.compile(r"0*[67][0-7]{2}")
 """The owner must be able to open the file again."""

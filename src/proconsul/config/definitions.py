@@ -10,8 +10,6 @@ from typing import Any
 
 from proconsul.config.errors import SettingError
 from proconsul.config.schema import CHECK, SERVICE, ListOf, MapOf, ValueKind
-from proconsul.domain.api.json_decode import decode_service_definition
-from proconsul.domain.api.registration import malformed_address, service_problem
 from proconsul.domain.catalog.definitions import CheckType, DefinitionError, validate_status
 from proconsul.domain.catalog.later_fields import without_later_fields
 from proconsul.domain.fields import declared_fields
@@ -20,6 +18,8 @@ from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.naming import go_name
 from proconsul.util.refusal import Refusal
+lazy from proconsul.domain.api.json_decode import decode_service_definition
+lazy from proconsul.domain.api.registration import malformed_address, service_problem
 lazy from proconsul.domain.mesh.config_entries.entry import ConfigEntryError, InvalidEntryError
 lazy from proconsul.domain.mesh.config_entries.forms import from_map
 

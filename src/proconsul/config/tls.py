@@ -5,20 +5,20 @@ The section of a port overrides `tls.defaults`, which overrides the old keys. Fo
 """
 
 import os
-import ssl
 from collections.abc import Callable, Sequence
 from copy import replace
 from functools import partial
 from ipaddress import ip_address
 from typing import Literal
+lazy import ssl
 
 from proconsul.config.merge import Merged
 from proconsul.domain.mesh.config_entries.tls_options import CURVES
-from proconsul.net.curves import usable_curves
-from proconsul.net.tls_config import TlsConfig
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.declare import Declaration
 from proconsul.settings.tls import Tls
+lazy from proconsul.net.curves import usable_curves
+lazy from proconsul.net.tls_config import TlsConfig
 
 type Port = Literal["internal_rpc", "https", "grpc"]
 

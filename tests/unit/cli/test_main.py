@@ -12,6 +12,7 @@ import proconsul
 from proconsul.cli.command import columnize
 from proconsul.cli.groups import GROUPS
 from proconsul.cli.main import COMMANDS, main
+from proconsul.domain.mesh.config_entries.entry_types import ENTRY_TYPES
 from tests.unit.cli.cli_support import Agent, fake_agent
 
 
@@ -171,15 +172,24 @@ def test_columnize() -> None:
     assert columnize([["a", "b"], ["long", ""]]) == "a     b\nlong  "
 
 
-def test_members_imports_little() -> None:
-    script = (
-        "import sys; from proconsul.cli.main import main;"
-        " main(['members', '-http-addr=127.0.0.1:1']); print(*sys.modules)"
-    )
-    done = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, check=True
-    )
-    loaded = set(done.stdout.split())
+def modules_of(*args: str) -> set[str]:
+    """Runs a command in a new process, and returns the modules that it has loaded."""
+    script = "import sys; from proconsul.cli.main import main; main(); print(*sys.modules)"
+    return set(subprocess.check_output([sys.executable, "-c", script, *args], text=True).split())
+
+
+@pytest.mark.parametrize(
+    ("command", "path"),
+    [
+        ("members", "/v1/agent/members"),
+        ("kv get -recurse k", "/v1/kv/k"),
+        ("config list -kind=mesh", "/v1/config/mesh"),
+    ],
+)
+def test_a_plain_request_imports_little(agent: Agent, command: str, path: str) -> None:
+    agent.responses[path] = (200, [])
+    loaded = modules_of(*command.split())
+    assert agent.requests
     heavy = {
         "msgspec",
         "dataclasses",
@@ -193,6 +203,27 @@ def test_members_imports_little() -> None:
     }
     assert not heavy & loaded
     assert "proconsul.config.load" not in loaded
+
+
+@pytest.mark.ci
+def test_validate_imports_nothing_that_only_a_running_agent_needs(tmp_path: Path) -> None:
+    (file := tmp_path / "a.hcl").write_text('data_dir = "/nonexistent/d" bind_addr = "127.0.0.1"')
+    loaded = modules_of("validate", str(file))
+    assert "valid!" in loaded
+    assert loaded.isdisjoint({"asyncio", "ssl", "tempfile", "proconsul.app", "proconsul.host"})
+
+
+@pytest.mark.ci
+def test_reading_an_entry_imports_only_its_kind(agent: Agent) -> None:
+    agent.responses["/v1/config/proxy-defaults/global"] = (200, {"Kind": "proxy-defaults"})
+    loaded = modules_of("config", "read", "-kind=proxy-defaults", "-name=global")
+    assert '"Kind":' in loaded
+    kinds = {kind for kind, struct in ENTRY_TYPES.items() if struct.__module__ in loaded}
+    assert kinds == {"proxy-defaults"}
+
+
+def test_each_kind_is_listed_under_its_own_name() -> None:
+    assert [struct.KIND for struct in ENTRY_TYPES.values()] == list(ENTRY_TYPES)
 
 
 def test_the_address_may_have_the_path_prefix_of_a_reverse_proxy(agent: Agent) -> None:

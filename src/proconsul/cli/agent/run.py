@@ -6,18 +6,18 @@ import syslog
 from copy import replace
 
 from proconsul import CONSUL_VERSION, VERSION
-from proconsul.cli.agent.address_wait import load_with_addresses
 from proconsul.cli.command import command, err, out
 from proconsul.config.agent_flags import agent_flags
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.config.load import load_config
-from proconsul.config.node_id import resolve_node_id
-from proconsul.host.own_files import find_fallback
 from proconsul.runtime import systemd
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.errors import ConfigError
 lazy from proconsul.app.agent import run as run_agent
+lazy from proconsul.cli.agent.address_wait import load_with_addresses
+lazy from proconsul.config.node_id import resolve_node_id
+lazy from proconsul.host.own_files import find_fallback
 
 
 @command(*agent_flags())

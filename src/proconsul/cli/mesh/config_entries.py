@@ -15,13 +15,13 @@ from proconsul.cli.mesh.review import DRY_RUN, review
 from proconsul.client import Client, calls
 from proconsul.client.call import required
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
-from proconsul.domain.error_decoder import ProtocolConflictError
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.errors import ProconsulError
 from proconsul.util.printable import printable
 lazy from proconsul.config.entry_text import parse_entry_text
 lazy from proconsul.config.errors import SettingError
 lazy from proconsul.domain.codec.json_view import json_view
+lazy from proconsul.domain.error_decoder import ProtocolConflictError
 lazy from proconsul.domain.fields import declared_fields
 lazy from proconsul.domain.golang.json import to_json
 lazy from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode

@@ -10,7 +10,7 @@ lazy import weakref
 from proconsul.client.call import ApiResponse
 from proconsul.client.transport.messages import CHUNK_BYTES, PreparedCall, tls_context
 from proconsul.client.transport.pool import KeepAlivePool
-from proconsul.runtime import portable
+lazy from proconsul.runtime import portable
 
 
 class _Connection:

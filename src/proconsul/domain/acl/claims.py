@@ -10,11 +10,11 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
 from proconsul.util.goquote import go_quote
+lazy from proconsul.domain.acl.types import ACLAuthMethod
 
 ALGORITHMS = (
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA",

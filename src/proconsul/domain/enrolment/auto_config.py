@@ -4,11 +4,11 @@ import re
 
 from msgspec import Struct
 
-from proconsul.domain.acl.bindings import interpolate
 from proconsul.domain.acl.claims import JwtConfig
-from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import DomainError
+lazy from proconsul.domain.acl.bindings import interpolate
+lazy from proconsul.domain.acl.types import ACLToken
 
 TOKEN_DESCRIPTION = 'Auto Config Token for Node "{}"'
 _NODE = re.compile(r"[\w.:@/=,#%&~!-]{1,128}")

@@ -5,17 +5,17 @@ from typing import Any
 
 from proconsul.domain.catalog.definitions import multierror
 from proconsul.domain.golang.weak_decode import kind_name, weak_decode
-from proconsul.domain.mesh.config_entries import kinds as c
-from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
+from proconsul.domain.mesh.config_entries.entry import ConfigEntry, ConfigEntryError
+from proconsul.domain.mesh.config_entries.entry_types import ENTRY_TYPES
 from proconsul.domain.mesh.config_entries.site_names import with_fields
 from proconsul.util import unsupported
 
 _SET_BY_SERVERS = frozenset({"CreateIndex", "ModifyIndex", "Hash"})
 
 
-def make(kind: str, name: str) -> c.ConfigEntry:
+def make(kind: str, name: str) -> ConfigEntry:
     """Returns an empty entry. Raises `ConfigEntryError` for an unknown kind."""
-    type_ = c.ENTRY_TYPES.get(kind)
+    type_ = ENTRY_TYPES.get(kind)
     if reason := unsupported.KINDS.get(kind):
         raise ConfigEntryError(f"invalid config entry kind: {kind} - {reason}")
     if type_ is None:
@@ -23,7 +23,7 @@ def make(kind: str, name: str) -> c.ConfigEntry:
     return type_(name=name)
 
 
-def from_map(raw: Any) -> c.ConfigEntry:
+def from_map(raw: Any) -> ConfigEntry:
     """Converts an entry from a user's JSON or HCL (`DecodeConfigEntry`), without normalising or validating
     it. Sites in the names of sources become fields.
 

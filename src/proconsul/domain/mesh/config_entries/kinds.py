@@ -1,9 +1,5 @@
-"""The table of all kinds of config entries.
+"""The names and structs of all kinds of config entries, for code that deals with several kinds."""
 
-Code that deals with several kinds can import their names and structs from here.
-"""
-
-from proconsul.domain.mesh.config_entries.acme_certificate import AcmeCertificateConfigEntry
 from proconsul.domain.mesh.config_entries.api_gateway import (
     API_GATEWAY,
     BOUND_API_GATEWAY,
@@ -32,11 +28,11 @@ from proconsul.domain.mesh.config_entries.entry import (
     AnyConfigEntry,
     ConfigEntry,
 )
+from proconsul.domain.mesh.config_entries.entry_types import ENTRY_TYPES
 from proconsul.domain.mesh.config_entries.exported_services import (
     EXPORTED_SERVICES,
     ExportedServicesConfigEntry,
 )
-from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
 from proconsul.domain.mesh.config_entries.http_route import HTTP_ROUTE, HTTPRouteConfigEntry
 from proconsul.domain.mesh.config_entries.ingress_gateway import (
     INGRESS_GATEWAY,
@@ -171,38 +167,8 @@ __all__ = [
     "TerminatingGatewayConfigEntry",
 ]  # fmt: skip
 
-ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
-    struct.KIND: struct
-    for struct in (
-        MeshConfigEntry,
-        GatewayPolicyConfigEntry,
-        ProxyConfigEntry,
-        ServiceConfigEntry,
-        ServiceResolverConfigEntry,
-        ServiceSplitterConfigEntry,
-        IngressGatewayConfigEntry,
-        ServiceRouterConfigEntry,
-        TerminatingGatewayConfigEntry,
-        JWTProviderConfigEntry,
-        AcmeCertificateConfigEntry,
-        ServiceIntentionsConfigEntry,
-        ServiceFailoverConfigEntry,
-        ExportedServicesConfigEntry,
-        InlineCertificateConfigEntry,
-        FileSystemCertificateConfigEntry,
-        APIGatewayConfigEntry,
-        BoundAPIGatewayConfigEntry,
-        RoutePolicyConfigEntry,
-        HTTPRouteConfigEntry,
-        TCPRouteConfigEntry,
-        SharedKeysConfigEntry,
-        DatacenterGroupConfigEntry,
-        DevicesConfigEntry,
-    )
-}
-"""The struct of each kind. A kind follows those that it depends on, and replication writes in this order."""
 LATER_KINDS = frozenset(kind for kind, struct in ENTRY_TYPES.items() if struct.NEEDS)
-"""The kinds that Consul 1.8 cannot decode."""
+"""The kinds that Consul 1.8 cannot decode. Computing them imports all kinds, so that no request has to."""
 CHAIN_KINDS = (SERVICE_ROUTER, SERVICE_SPLITTER, SERVICE_RESOLVER)
 """The kinds that make up the discovery chain of a service."""
 LINKING_KINDS = (INGRESS_GATEWAY, *CHAIN_KINDS)

@@ -16,13 +16,13 @@ from copy import replace
 from msgspec import UNSET
 
 from proconsul.domain.mesh.config_entries.intention_permissions import DENY, SOURCE_CONSUL
-from proconsul.domain.mesh.config_entries.kinds import (
+from proconsul.domain.mesh.destination_names import Scope, scope_of, split_scope, with_scope
+from proconsul.domain.mesh.source_names import split_datacenter, with_datacenter
+lazy from proconsul.domain.mesh.config_entries.kinds import (
     ConfigEntry,
     ServiceIntentionsConfigEntry,
     SourceIntention,
 )
-from proconsul.domain.mesh.destination_names import Scope, scope_of, split_scope, with_scope
-from proconsul.domain.mesh.source_names import split_datacenter, with_datacenter
 
 SPELLING_NOTE = "proconsul-sites-in-names"
 """The key in `Meta` of an entry that was written with such names. Terraform compares what it reads with what
