@@ -258,6 +258,16 @@ _HELP = frozenset({"-h", "-help", "--help"})
 _GC_ALLOCATIONS = 50_000
 _VERSION = frozenset({"-v", "-version", "--version"})
 
+_SHORT_COMMANDS = (
+    "acl policy ", "acl role ", "acl token ", "catalog ", "config delete ", "config list ", "config read ",
+    "config write ", "intention ", "kv ", "members ", "operator raft list-peers ", "validate ",
+)  # fmt: skip
+"""Scripts run these often, so all their imports are lazy, also those within libraries.
+
+A command must not be here if it drops root and then cannot read modules, or if it runs so long that an
+upgrade can replace them.
+"""
+
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Runs one command line and returns its exit status."""
@@ -275,6 +285,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         # Imports and responses create many objects and hardly any cycles. At exit, none needs collecting.
         gc.set_threshold(_GC_ALLOCATIONS)
         atexit.register(gc.freeze)
+        if f"{' '.join(args[:3])} ".startswith(_SHORT_COMMANDS):
+            sys.set_lazy_imports("all")
     try:
         return _dispatch(args)
     except KeyboardInterrupt:

@@ -222,6 +222,21 @@ def test_reading_an_entry_imports_only_its_kind(agent: Agent) -> None:
     assert kinds == {"proxy-defaults"}
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("command", "mode"),
+    [("kv get", "all"), ("agent", "normal"), ("setup", "normal"), ("acl recover", "normal")],
+)
+def test_only_short_commands_import_everything_lazily(command: str, mode: str) -> None:
+    script = (
+        "import sys; from proconsul.cli.main import main; main(); print(sys.get_lazy_imports())"
+    )
+    shown = subprocess.check_output(
+        [sys.executable, "-c", script, *command.split(), "-h"], text=True
+    )
+    assert shown.split()[-1] == mode
+
+
 def test_each_kind_is_listed_under_its_own_name() -> None:
     assert [struct.KIND for struct in ENTRY_TYPES.values()] == list(ENTRY_TYPES)
 
