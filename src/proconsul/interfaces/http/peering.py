@@ -119,7 +119,7 @@ def _query(api: HttpApi, req: ApiRequest) -> pr.PeeringQuery:
     return pr.PeeringQuery(name=req.rest, **options)
 
 
-def _view(row: Peering) -> dict[str, Any]:
+def _view(row: Peering) -> object:
     """Consul's JSON has these two objects even if the row lacks them."""
     status = row.stream_status or StreamStatus()
     remote = row.remote or RemoteInfo()
