@@ -12,7 +12,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, NodeInfo, ServiceName
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_fields
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.mesh.gateways import GatewayService, ServiceInfo
 from proconsul.domain.options import (
@@ -71,7 +71,7 @@ async def node(api: HttpApi, req: ApiRequest) -> Response:
 
 def _node(row: NodeInfo) -> dict[str, Any]:
     """Returns a node with its services and checks, as they are stored."""
-    view = json_view(row, nulls=True)
+    view = json_fields(row, nulls=True)
     return view | {key: view[key] or [] for key in ("Services", "Checks")}
 
 
