@@ -12,7 +12,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, NodeInfo, ServiceName
-from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.codec.json_view import json_fields, json_struct
 from proconsul.domain.errors import NoLeaderError, UnknownMethodError
 from proconsul.domain.kv.sharing import SharingRequest
 from proconsul.domain.mesh.gateways import GatewayService, ServiceInfo
@@ -56,7 +56,7 @@ async def key_sharing(api: HttpApi, req: ApiRequest) -> Response:
         key=req.first("key"), recurse=req.has("recurse"), **query_options(req, api.config)
     )
     try:
-        return api.json(req, json_view(await query_any_server(api, methods.KVS_SHARING, request)))
+        return api.json(req, json_struct(await query_any_server(api, methods.KVS_SHARING, request)))
     except UnknownMethodError:
         raise HttpError(
             501, "A server runs Consul or an older release, which cannot tell"
@@ -86,7 +86,7 @@ async def node(api: HttpApi, req: ApiRequest) -> Response:
 
 def _node(row: NodeInfo) -> dict[str, Any]:
     """Returns a node with its services and checks, as they are stored."""
-    view = json_view(row, nulls=True)
+    view = json_fields(row, nulls=True)
     return view | {key: view[key] or [] for key in ("Services", "Checks")}
 
 
