@@ -33,6 +33,7 @@ _IGNORED_FIELDS = re.compile(
             r"CONFIG_ENTRY .*\.Hash$",  # Consul's secondaries compare entries by it, if it is set.
             r"^dc2 .*\.TemplateID$",  # Our secondaries do not copy it, and Consul goes by the name.
             r"REGISTER .* \.TaggedAddresses\.",  # A new agent of Consul may take minutes to send them.
+            r"-sidecar-proxy:\d \.Check\.Name$",  # A restarted Consul 1.16.4 uses its default checks.
             r"\.NodeMeta\.consul-version$",
             r"\.Service\.Meta\.revision$",  # for the test's watchers
             r"\.Check\.(Interval|Timeout|Output)$",  # see docs/reference/divergence.md
