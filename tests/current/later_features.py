@@ -89,13 +89,22 @@ class LaterFeatures:
             until(partial(primary.put, "/v1/config", entry), f"{entry['Kind']} is written")
         routes = primary.get("/v1/config/service-router/other")["Routes"]
         assert routes[0]["Match"]["HTTP"]["CaseInsensitive"]
-        for entry in reversed(entries):
-            primary.delete(f"/v1/config/{entry['Kind']}/other")
         token = self._log_in()
         assert token["Name"].startswith("ci-web")  # Consul appends a number.
         assert token["Policies"][0]["Name"] == "app"
         assert [*token["TemplatedPolicies"][0]["TemplateVariables"].values()] == ["web"]
-        primary.delete(f"/v1/acl/token/{token['AccessorID']}")
+        paths = [f"/v1/config/{entry['Kind']}/other" for entry in reversed(entries)]
+        paths.append(f"/v1/acl/token/{token['AccessorID']}")
+        settles(partial(self._check_copies, paths, exist=True))
+        for path in paths:
+            primary.delete(path)
+        settles(partial(self._check_copies, paths, exist=False))
+
+    def _check_copies(self, paths: list[str], *, exist: bool) -> None:
+        for server in self._world.servers():
+            for path in paths:
+                status = self._world.api(server).request("GET", f"{path}?stale")[0]
+                assert (status == 200) == exist, (server.name, path, status)
 
     def _write_acls(self, api: Api) -> str:
         def templates(name: str, variable: str) -> list[dict[str, Any]]:
