@@ -12,7 +12,7 @@ import pytest
 from tests.current.roles_requests import DNS_NAMES, ENTRIES, READS, UNKNOWN, WRITES, Step
 from tests.current.roles_support import PROGRAMS, Datacenter, datacenter
 from tests.interop.acl_support import MASTER, acl_ready, call, call_json, plain
-from tests.interop.agent_support import AgentProcess, until
+from tests.interop.agent_support import AgentProcess, current, until, version_of
 from tests.support.trees import differences
 
 pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.given("CONSUL")]
@@ -122,7 +122,10 @@ def test_writes_have_the_same_outcome(pair: Pair) -> None:
 
 @pytest.mark.parametrize("token", [MASTER, "", UNKNOWN], ids=["management", "limited", "unknown"])
 def test_reads_have_the_same_result(pair: Pair, token: str) -> None:
-    assert not compare(pair.clients, READS, token)
+    found = compare(pair.clients, READS, token)
+    if version_of(current()) < (2, 0):  # It lacks this field.
+        found = [line for line in found if not line.endswith(".autohostrewrite: only ours")]
+    assert not found
 
 
 def test_dns_has_the_same_answers(pair: Pair) -> None:
