@@ -28,13 +28,13 @@ def check_running(
     `paths` and `flags` are the agent's configuration. With `agents_checked`, the operator confirms that the
     other agents have passed.
     """
-    findings = Findings(is_agent_only=agent_only)
+    findings = Findings(is_agent_only=agent_only, are_agents_checked=agents_checked)
     with error_prefix("Error reading the configuration", OSError):
         check_agent(findings, client, paths, flags)
     if not agent_only:
         with error_prefix("Error reading the snapshot", ArchiveError, OSError):
             check_servers(findings, client)
-    _evaluate(findings, agents_checked=agents_checked)
+    _evaluate(findings)
     return findings
 
 
@@ -50,7 +50,7 @@ def check_saved(
 
     It contacts no agent. Raises `CommandError`.
     """
-    findings = Findings(is_by_snapshot=True)
+    findings = Findings(is_by_snapshot=True, are_agents_checked=agents_checked)
     with error_prefix("Error reading the configuration", OSError):
         findings.check_configuration(paths, flags, {})
     with (
@@ -63,13 +63,13 @@ def check_saved(
         "A snapshot shows neither the servers' health nor the versions of all agents and datacenters:"
         " before a rolling migration, check the running datacenter"
     )
-    _evaluate(findings, agents_checked=agents_checked)
+    _evaluate(findings)
     return findings
 
 
-def _evaluate(findings: Findings, *, agents_checked: bool) -> None:
+def _evaluate(findings: Findings) -> None:
     findings.check_versions()
-    check_other_agents(findings, are_checked=agents_checked)
+    check_other_agents(findings)
     check_start(findings)
     check_access(findings)
     check_peerings(findings)

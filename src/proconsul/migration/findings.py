@@ -88,6 +88,8 @@ class Findings(Struct):
     """True if the verdict is about the restore of a snapshot, so that no server shares a quorum."""
     is_agent_only: bool = False
     """True if the verdict is about one agent, for either kind of migration."""
+    are_agents_checked: bool = False
+    """True if the operator confirms that the other agents have passed their own checks."""
     templates: dict[str, str] | None = None
     """The rules of Consul's templated policies, by name. None if no agent was asked."""
 

@@ -8,7 +8,7 @@ _RISKY_CHECKS = ("http", "grpc", "h2ping", "script", "docker")
 """Their result here depends on certificates, headers or settings that the catalog does not show."""
 
 
-def check_other_agents(findings: Findings, *, are_checked: bool) -> None:
+def check_other_agents(findings: Findings) -> None:
     """Lists the agents that must be checked on their own machines."""
     tables = findings.store.tables
     done = {findings.rehearsed, *(m.name for m in findings.members if m.version == PROCONSUL)}
@@ -25,7 +25,7 @@ def check_other_agents(findings: Findings, *, are_checked: bool) -> None:
             risks.add("raw Envoy configuration")
         if findings.has_acls and any(map(is_renamed_gateway, services.values())):
             risks.add("a mesh gateway with a name of its own")
-        if risks and not are_checked:
+        if risks and not findings.are_agents_checked:
             findings.unchecked.append(
                 f"{node.node} has {' and '.join(sorted(risks))}: run this there with -agent-only, and"
                 " then here with -agents-checked"

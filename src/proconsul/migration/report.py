@@ -85,10 +85,16 @@ def _steps(findings: Findings) -> Iterable[str]:
         return
     if findings.verdict != "safe":
         yield "Resolve what is reported, and run this check again"
-    yield "Run `proconsul migrate check -agent-only -config-dir DIRECTORY` on every other agent"
+    if not findings.are_agents_checked:
+        yield "Run `proconsul migrate check -agent-only -config-dir DIRECTORY` on every other agent"
+    if findings.is_agent_only:
+        yield (
+            "Replace nothing before `proconsul migrate check -agents-checked -config-dir DIRECTORY` has "
+            "passed on a server. Add `-snapshot FILE` there to migrate by snapshot"
+        )
+        return
     yield from _SNAPSHOT_STEPS if findings.is_by_snapshot else _rolling_steps(findings)
-    if not findings.is_agent_only:
-        yield f"To go back by snapshot later, save it with {save_command(findings.consul_release)}"
+    yield f"To go back by snapshot later, save it with {save_command(findings.consul_release)}"
 
 
 def _rolling_steps(findings: Findings) -> Iterable[str]:

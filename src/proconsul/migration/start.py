@@ -12,6 +12,7 @@ from proconsul.app import build
 from proconsul.app.dns import dns_settings
 from proconsul.app.gossip import lan_settings, wan_settings
 from proconsul.app.http import watch_plans
+from proconsul.config.tls import OPEN_SERVER_PORT
 from proconsul.domain.mesh.virtual_ips import DEFAULT_NETWORK
 from proconsul.migration.findings import Findings
 from proconsul.server.lifecycle.bootstrap import founding_refusal
@@ -19,6 +20,13 @@ from proconsul.server.lifecycle.takeover import pending_digest
 from proconsul.server.operator.snapshot_origin import datacenters_of
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ProconsulError
+
+_OPEN_PORT = (
+    f"{OPEN_SERVER_PORT}. proconsul refuses to begin a cluster that way, as it must to restore a snapshot,"
+    " now or after a failure. While Consul still runs, turn on TLS on all agents: ca_file, cert_file,"
+    " key_file, verify_outgoing and verify_server_hostname, and last verify_incoming on the servers. If"
+    " you trust all those hosts, set verify_incoming = false instead"
+)
 
 
 def check_start(findings: Findings) -> None:
@@ -62,8 +70,9 @@ def _read_consul_log(config: AgentConfig) -> None:
 
 def _check_server(findings: Findings, config: AgentConfig) -> None:
     # A rolling migration begins no cluster, but each later recovery from a snapshot does.
-    if refusal := founding_refusal(config):
-        findings.obstacles.append(f"Before it could restore a snapshot, it would exit: {refusal}")
+    if founding_refusal(config):
+        findings.warnings = [text for text in findings.warnings if OPEN_SERVER_PORT not in text]
+        findings.obstacles.append(_OPEN_PORT)
     if findings.is_by_snapshot:
         _check_new_cluster(findings, config)
     elif config.connect.virtual_ip_cidr_v4 not in ("", str(DEFAULT_NETWORK)):

@@ -8,6 +8,7 @@ import pytest
 
 from proconsul.cli.main import main
 from proconsul.migration.findings import ClusterMember, Findings
+from proconsul.migration.report import build_report
 from proconsul.migration.start import check_start
 from proconsul.runtime.snapshot_memory import MemoryGuard, SnapshotTooLargeError
 from tests.support.kept_records import RECORDED_SNAPSHOT
@@ -43,7 +44,7 @@ def _findings(path: Path, settings: dict[str, Any], servers: int = 1, **mode: An
     ("settings", "status", "message"),
     [
         ({}, 0, "is safe"),
-        ({"verify_incoming": None}, 2, "it would exit: not beginning a cluster"),
+        ({"verify_incoming": None}, 2, "refuses to begin a cluster"),
         ({"datacenter": "dc2"}, 2, "The snapshot is of dc1, but this server is in dc2"),
         ({"server": None, "bootstrap_expect": None}, 3, "a client's configuration"),
     ],
@@ -65,7 +66,24 @@ def test_an_open_server_port_is_unsafe_in_every_kind_of_check(
     tmp_path: Path, mode: dict[str, bool]
 ) -> None:
     assert _findings(tmp_path, {}, **mode).verdict == "safe"
-    assert _findings(tmp_path, {"verify_incoming": None}, **mode).verdict == "unsafe"
+    findings = _findings(tmp_path, {"verify_incoming": None}, **mode)
+    assert findings.verdict == "unsafe"
+    assert str(findings.obstacles + findings.warnings).count("verifies no caller") == 1
+    assert "proconsul setup" not in str(findings.obstacles)
+
+
+def test_the_check_of_one_agent_does_not_tell_anybody_to_begin(tmp_path: Path) -> None:
+    steps = build_report(_findings(tmp_path, {}, is_agent_only=True)).steps
+    assert len(steps) == 2
+    assert all("migrate check" in step for step in steps)
+
+
+@pytest.mark.parametrize("flags", [[], ["-agents-checked"]])
+def test_other_agents_are_a_step_until_they_are_checked(
+    capsys: pytest.CaptureFixture[str], flags: list[str]
+) -> None:
+    main(["migrate", "check", f"-snapshot={RECORDED_SNAPSHOT}", *flags])
+    assert ("on every other agent" in capsys.readouterr().out) == (not flags)
 
 
 @pytest.mark.parametrize(

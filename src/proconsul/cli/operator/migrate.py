@@ -95,7 +95,8 @@ def check(parsed: Parsed) -> int:
     else:
         _print(report)
         method = "A migration by this snapshot" if parsed["snapshot"] else "A rolling migration"
-        out(_VERDICTS[report.verdict][1].format(method))
+        subject = "Replacing this agent" if parsed["agent-only"] else method
+        out(_VERDICTS[report.verdict][1].format(subject))
         if parsed["snapshot"] and findings.config is None:
             out("This covers only the snapshot, and no agent's configuration.")
         elif parsed["agent-only"]:
