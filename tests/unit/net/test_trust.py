@@ -118,4 +118,6 @@ def test_no_other_module_builds_a_trust_store() -> None:
     }
     # That context only tries a curve, and makes no connection.
     assert found.pop("net/curves.py") == [b"SSLContext("]
+    # It replaces that function by ours, for the libraries in its process.
+    assert found.pop("diagnostics/alerts/transport.py") == [b"create_default_context"]
     assert [name for name in found if not name.startswith("testing/")] == ["net/trust.py"]

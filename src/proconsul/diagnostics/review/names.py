@@ -128,6 +128,7 @@ def _is_known_here(context: ServerContext, name: str) -> bool:
     defaults = store.config_entries.find(c.SERVICE_DEFAULTS, name)
     return (
         any(map(store.catalog.has_service, (name, name + SIDECAR_SUFFIX)))
+        or bool(store.tables.connect_names.get(go_lower(name)))
         or name in store.metadata.personal_identities().value
         or any(name in entry.names for entry in declared)
         or (isinstance(defaults, c.ServiceConfigEntry) and bool(defaults.destination))
