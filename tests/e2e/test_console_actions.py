@@ -172,8 +172,8 @@ def test_a_secondary_edits_every_kind_of_config_entry(
     console.visit("config-entries?kind=http-route&name=web")
     console.press("Edit")
     lower = {"kind": "http-route", "name": "web", "rules": ENTRIES["http-route"]["Rules"]}
-    console.submit("Save", Entry=json.dumps(lower | {"parents": [{"name": "egde"}]}))
-    console.shows('gets no calls from the gateway "egde"')
+    console.submit("Save", Entry=json.dumps(lower | {"parents": [{"name": "edje"}]}))
+    console.shows('gets no calls from the gateway "edje"')
     console.submit("Save anyway")
     console.shows("Saved http-route web")
 

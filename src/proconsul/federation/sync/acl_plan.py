@@ -67,7 +67,7 @@ class AclPlanner:
                 local = difference.local[kind].rows.get(key)
                 row = received and decode_acl(kind, received)
                 if row and not (kind is RowKind.TOKENS and self._has_ended(row, difference)):
-                    # 0.5.0 encodes empty variables of templates otherwise, so equal rows can differ.
+                    # Empty variables of templates have two encodings, so equal rows can differ.
                     if not (local and decode_acl(kind, local) == row):
                         rows.append(row)
                 elif local and not row:

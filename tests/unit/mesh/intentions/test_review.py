@@ -126,12 +126,12 @@ def route(service: str = "db", **parent: str) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("change", "warning"),
     [
-        ({"Entry": route(Name="egde")}, 'from the gateway "egde": gateway was not found'),
-        ({"Entry": route(SectionName="plian")}, 'no http listener named "plian"'),
+        ({"Entry": route(Name="edje")}, 'from the gateway "edje": gateway was not found'),
+        ({"Entry": route(SectionName="plaen")}, 'no http listener named "plaen"'),
         ({"Entry": route("bd")}, 'service-defaults of "bd"'),
         ({"Op": "delete", "Entry": GATEWAY}, '"shop" gets no calls from the gateway "edge"'),
         ({"Entry": GATEWAY | {"Listeners": [SECURE]}}, 'certificate "sohp" not found'),
-        ({"Entry": {"Kind": "gateway-policy", "Name": "egde"}}, "has no effect"),
+        ({"Entry": {"Kind": "gateway-policy", "Name": "edje"}}, "has no effect"),
         (
             {
                 "Entry": {
