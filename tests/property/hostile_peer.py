@@ -11,6 +11,7 @@ from copy import replace
 from unicodedata import category
 from unittest.mock import patch
 
+from proconsul.compat.releases import Release
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
@@ -51,12 +52,17 @@ def seeds(count: int) -> Iterator[int]:
         seed += 1
 
 
-def run_history(seed: int, counts: Counter[str], index: int = 0) -> Leader:
-    """Returns the leader after one history, whose log starts after `index`. Raises `AssertionError`."""
+def run_history(
+    seed: int, counts: Counter[str], index: int = 0, beside: Release | None = None
+) -> Leader:
+    """Returns the leader after one history, whose log starts after `index`. Raises `AssertionError`.
+
+    `beside` is the release of a second voter.
+    """
     limits = _SMALL_LIMITS if seed % 2 else {"SERVICES_MAX": r.SERVICES_MAX}
     with patch.multiple(r, **limits), asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         try:
-            return runner.run(_History(random.Random(seed), counts).run(index))
+            return runner.run(_History(random.Random(seed), counts).run(index, beside))
         except Exception as error:
             error.add_note(f"repeat with FUZZ_SEED={seed}")
             raise
@@ -72,8 +78,10 @@ class _History:
         self._is_idle = asyncio.Event()
         self._exported: list[str] = []
 
-    async def run(self, index: int) -> Leader:
+    async def run(self, index: int, beside: Release | None) -> Leader:
         leader = self._leader = await _victim(index)
+        if beside:
+            leader.run_beside(beside)
         leader.raft.commit_s = self._rng.choice((0.0, 0.03))
         for _ in range(_STREAMS):
             if (row := leader.store.tables.peerings.get("east")) and (
