@@ -47,10 +47,19 @@ OF_1_19 = [kind for kind, row in ENTRY_TYPES.items() if CONSUL_2_0_4.has(row.NEE
 OF_2_0 = [*OF_1_19, *LOCAL_KINDS, "rate-limit"]
 
 
-def with_later_entries(beside: Release = THIS_BUILD) -> Server:
+def migrated_server() -> Server:
     server = Server()
-    server.run_beside(beside)
     run_blocking(server.set_metadata(FORMAT_KEY, FORMAT_ENTRIES))
+    return server
+
+
+def read_from(address: str, server: Server, method: Any, request: Any) -> Any:
+    return run_blocking(server.table[method].handler(request, Call(AllowAll(), (address, 1))))
+
+
+def with_later_entries(beside: Release = THIS_BUILD) -> Server:
+    server = migrated_server()
+    server.run_beside(beside)
     for entry in ENTRIES:
         server.write(entry)
     return server
@@ -109,8 +118,7 @@ def sent_by_raft(server: Server, stored: bytes, *, was_ours: bool = False) -> by
 
 @pytest.mark.parametrize("entry", [INTENTIONS, CERTIFICATE])
 def test_an_unknown_server_waits_for_a_snapshot_that_would_hide_rows(entry: dict[str, Any]) -> None:
-    server = Server()
-    run_blocking(server.set_metadata(FORMAT_KEY, FORMAT_ENTRIES))
+    server = migrated_server()
     server.write(ENTRIES[0])
     assert sent_by_raft(server, stored := b"".join(server.fsm.snapshot())) == stored
     server.write(entry)
@@ -211,9 +219,8 @@ def test_only_it_gets_the_real_rows_as_a_client(builds: list[str], is_real: bool
     server.replicas.callers = ConsulCallers(server.router, lambda: members)
 
     def read(method: Any, request: Any, address: str = "10.0.0.9") -> Any:
-        return run_blocking(server.table[method].handler(request, Call(everything, (address, 1))))
+        return read_from(address, server, method, request)
 
-    everything = AllowAll()
     match = m.IntentionQueryMatch("destination", [m.IntentionMatchEntry("default", "api")])
     request = m.IntentionQueryRequest(match=match, exact=None)
     assert read(methods.INTENTION_MATCH, request, "10.0.0.8").matches[0][0].permissions

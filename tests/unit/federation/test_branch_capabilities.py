@@ -6,9 +6,11 @@ import pytest
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import GUARDED, OUTDATED, THIS_BUILD
-from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
+from proconsul.domain.acl.requests import ACLAuthMethodSetRequest
+from proconsul.domain.acl.types import ACLAuthMethod, ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.branch_config.entries import entry_for
 from proconsul.domain.branch_config.readable import DENIABLE_KINDS, readable_entries
+from proconsul.domain.errors import DomainError
 from proconsul.domain.fields import Tag
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
@@ -18,9 +20,11 @@ from proconsul.domain.requirements import (
     has_unreadable_restriction,
     may_be_guarded,
 )
+from proconsul.federation.branch_copies.forwarded_writes import check_branch_write
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.util.steps import run_to_completion
+from tests.support.endpoint_support import ServerInMemory
 from tests.support.filled_structs import filled
 
 NEWER = Capability.WITHDRAWALS
@@ -106,8 +110,18 @@ def test_an_older_branch_can_read_each_restriction_in_a_forwarded_write() -> Non
         filled(method.request, str, "^$") for method in writes if may_be_guarded(method.request)
     ]
     assert any(has_unreadable_restriction(request, Capability.NONE) for request in requests)
+    refused = Capability.LOGIN_DEADLINES  # The next test shows it.
     for request in requests:
-        assert not has_unreadable_restriction(request, OUTDATED.capabilities), (
+        assert not has_unreadable_restriction(request, OUTDATED.capabilities | refused), (
             f"An older branch would ignore a part of {type(request).__name__}. Give the field"
             " Tag.DROPPABLE, or send it with a new method, which that branch refuses"
         )
+
+
+def test_a_deadline_of_logins_is_not_forwarded_to_a_branch_that_may_drop_it() -> None:
+    server = ServerInMemory()
+    server.confine()
+    method = ACLAuthMethod(name="ci", max_expiration_time="2030-01-01T00:00:00Z")
+    check_branch_write(server, server.datacenter, ACLAuthMethodSetRequest())
+    with pytest.raises(DomainError, match="MaxExpirationTime"):
+        check_branch_write(server, server.datacenter, ACLAuthMethodSetRequest(auth_method=method))
