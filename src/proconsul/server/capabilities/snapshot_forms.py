@@ -11,7 +11,7 @@ from proconsul.compat.releases import CONSUL_1_16, CONSUL_2_0_4, Release
 from proconsul.domain.mesh.config_entries.kinds import ConfigEntry, ServiceIntentionsConfigEntry
 from proconsul.domain.mesh.intentions.entries import has_later_matchers
 from proconsul.runtime.snapshot_memory import MemoryGuard, memory_errors
-from proconsul.server.operator.archive_files import READ_BYTES, temporary_file
+from proconsul.server.archive_files import READ_BYTES, temporary_file
 from proconsul.state.fsm import Fsm
 from proconsul.util.errors import ProconsulError
 

@@ -43,13 +43,13 @@ from proconsul.rpc.methods.streams import SNAPSHOT_RESTORE
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.snapshot_memory import MemoryGuard, memory_errors
 from proconsul.runtime.workers import load
-from proconsul.server.operator.access_differences import AccessComparison
-from proconsul.server.operator.archive_files import (
+from proconsul.server.archive_files import (
     ARCHIVE_MODULE,
     READ_BYTES,
     closing_on_thread,
     temporary_file,
 )
+from proconsul.server.operator.access_differences import AccessComparison
 from proconsul.server.operator.snapshot_origin import check_origin, is_of_federation
 from proconsul.server.writes.change_queue import PendingChange
 from proconsul.state.access import (

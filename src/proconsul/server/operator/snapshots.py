@@ -32,13 +32,13 @@ from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
 from proconsul.rpc.to_branch.snapshots import save_branch
 from proconsul.runtime.workers import WorkerPool, load
 from proconsul.server.acl.branch_view import translation_for
-from proconsul.server.capabilities.snapshot_forms import rewritten_for
-from proconsul.server.operator.archive_files import (
+from proconsul.server.archive_files import (
     ARCHIVE_MODULE,
     READ_BYTES,
     closing_on_thread,
     temporary_file,
 )
+from proconsul.server.capabilities.snapshot_forms import rewritten_for
 from proconsul.util.errors import ProconsulError
 lazy from proconsul.raft.snapshot_archive import ArchiveError, ArchiveMeta, write_archive
 lazy from proconsul.server.context import ServerContext
