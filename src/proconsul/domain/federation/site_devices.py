@@ -11,7 +11,7 @@ machine serves only what both the entry and the row have:
     is missing           plc at .20:502       the port 502
 
 Only an operator's write adds to the row. A list of the removed ports would grow with every change.
-`server.writes.device_removals` writes the row, for each site that has ever had a named machine.
+`server.device_removals` writes the row, for each site that has ever had a named machine.
 
 See docs/design/branches.md.
 """

@@ -22,9 +22,9 @@ from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.federation.served_devices import named_machines, networks_of
 from proconsul.domain.mesh.config_entries.devices import DevicesConfigEntry
 from proconsul.domain.mesh.device_networks import parse_networks
+from proconsul.server import device_removals
 from proconsul.server.acl.other_sites import OtherSites
 from proconsul.server.context import ServerContext
-from proconsul.server.writes import device_removals
 
 log = logging.getLogger("proconsul.enrolment")
 

@@ -15,7 +15,7 @@ from proconsul.domain.federation.ssh_grants import Dated
 from proconsul.domain.mesh.config_entries.devices import DevicesConfigEntry
 from proconsul.rpc.blocking import next_change
 from proconsul.server.context import ServerContext
-from proconsul.server.writes.device_removals import follow_entry
+from proconsul.server.device_removals import follow_entry
 
 PAUSE_S = 0.2
 

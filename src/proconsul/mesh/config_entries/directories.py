@@ -44,9 +44,9 @@ from proconsul.mesh.config_entries.destinations import exclusively
 from proconsul.rpc.table import Call
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.context import ServerContext
+from proconsul.server.device_removals import follow_entry
 from proconsul.server.kv.shares import changing_shares
 from proconsul.server.reads import RequestError, refuse
-from proconsul.server.writes.device_removals import follow_entry
 from proconsul.state.directories import is_current, stored_records
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, filter_rows, map_rows

@@ -60,10 +60,10 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
+from proconsul.server.device_removals import follow_entry
 from proconsul.server.kv.shares import changing_shares
 from proconsul.server.reads import RequestError, refuse
 from proconsul.server.subsystem import Subsystem
-from proconsul.server.writes.device_removals import follow_entry
 from proconsul.util import unsupported
 
 _COSTLY_TO_VALIDATE = (c.ServiceIntentionsConfigEntry, c.ServiceResolverConfigEntry, c.EdgeEntry)

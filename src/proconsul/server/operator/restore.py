@@ -72,7 +72,7 @@ from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import SNAPSHOT_VERSION
 lazy from proconsul.raft.snapshot_archive import ArchiveError, ArchiveMeta, read_archive
 lazy from proconsul.server.context import ServerContext
-lazy from proconsul.server.writes.device_removals import follow_entry
+lazy from proconsul.server.device_removals import follow_entry
 
 if TYPE_CHECKING:
     from proconsul.server.leadership.leader import ServerLeadership

@@ -77,8 +77,10 @@ async def test_a_cpu_profile_shows_who_is_busy() -> None:
     spent: Counter[str] = Counter()
     for stack, (_, nanoseconds) in samples.items():
         spent[stack[0]] += nanoseconds
-    # A busy loop is often looked at when it gives up the interpreter's lock, which is in `select`.
-    (busiest, _), *_ = [field for field in spent.most_common() if not field[0].endswith(".select")]
+    # A busy loop is often looked at when it gives up the interpreter's lock, which is when it polls.
+    # uvloop has no frames, so that shows as the function that runs it.
+    polling = ".select", ".run_test"
+    (busiest, _), *_ = [field for field in spent.most_common() if not field[0].endswith(polling)]
     assert busiest.endswith("._busy_work")
 
 
