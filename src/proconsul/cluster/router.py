@@ -18,8 +18,8 @@ from typing import Any
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import ServerSet
-from proconsul.domain.catalog.port_forms import write_for_consul
 from proconsul.domain.errors import DomainError
+from proconsul.domain.port_forms import write_for_consul
 from proconsul.domain.requirements import requirements
 from proconsul.rpc.client.liveness import QUIET_S
 from proconsul.rpc.client.pings import PingTable

@@ -18,7 +18,6 @@ from proconsul.domain.acl.authorizer import (
 )
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.imported import require_imported
-from proconsul.domain.catalog.port_forms import may_lack_ports, returns_services, with_default_ports
 from proconsul.domain.codec.decoding import (
     BATCH_BYTES,
     decode_large,
@@ -26,6 +25,7 @@ from proconsul.domain.codec.decoding import (
 )
 from proconsul.domain.log.loose_fields import check_loose_fields
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest, count_request_values
+from proconsul.domain.port_forms import may_lack_ports, returns_services, with_default_ports
 from proconsul.rpc.methods import policy_of
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge

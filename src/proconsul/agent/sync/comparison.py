@@ -6,9 +6,9 @@ Anti-entropy then sends the marked entries. Follows `updateSyncState` of Consul'
 from copy import replace
 
 from proconsul.agent.local_state import LocalState
-from proconsul.domain.catalog.port_forms import is_same_service
 from proconsul.domain.catalog.types import CONSUL_SERVICE, SERF_CHECK_ID, HealthCheck, NodeService
 from proconsul.domain.mesh.virtual_ips import without_virtual_tags
+from proconsul.domain.port_forms import is_same_service
 
 
 def compare_services(state: LocalState, remote: dict[str, NodeService]) -> None:

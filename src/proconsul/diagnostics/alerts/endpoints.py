@@ -2,15 +2,14 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from functools import partial
 
-from proconsul.diagnostics.alerts.ledger import LedgerCopy, holders_of
-from proconsul.diagnostics.sites.parts import SiteParts
+from proconsul.diagnostics.alerts.ledger import LedgerCopy, LedgerHolders
 from proconsul.domain.diagnosis.alert_ledger import AlertLedger
 from proconsul.domain.diagnosis.alert_test import AlertTestReport, AlertTestRequest, ReceiverResult
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import load
+from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 lazy from proconsul.diagnostics.alerts.notifier import Notifier, try_receivers
 lazy from proconsul.diagnostics.alerts.problems import Sites
@@ -20,10 +19,13 @@ SETTINGS_S = 5.0
 _NOTIFIER = "proconsul.diagnostics.alerts.notifier"
 
 
-def alerts(parts: SiteParts, look: Callable[[], Awaitable[Sites]]) -> Subsystem:
+def alerts(
+    context: ServerContext,
+    look: Callable[[], Awaitable[Sites]],
+    holders: Callable[[], LedgerHolders],
+) -> Subsystem:
     """`look` follows all sites, and returns their present findings."""
-    context = parts.context
-    ledger = LedgerCopy(context.config.state_dir, partial(holders_of, parts))
+    ledger = LedgerCopy(context.config.state_dir, holders)
     running: list[Notifier] = []
 
     async def notify() -> None:

@@ -1,8 +1,10 @@
 """The endpoints for the findings of sites and their history. The code behind them is loaded when needed."""
 
 import asyncio
+from functools import partial
 
 from proconsul.diagnostics.alerts.endpoints import alerts
+from proconsul.diagnostics.sites.ledger_holders import holders_of
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.diagnosis.connection_report import ConnectionQuery, ConnectionReport
 from proconsul.domain.diagnosis.connections import DeliveryRequest
@@ -118,4 +120,4 @@ def site_findings(parts: SiteParts) -> list[Subsystem]:
         ],
         loops={"site-findings": follow, "finding-history": keep_history, "changes": keep_changes},
     )
-    return [findings, alerts(parts, look)]
+    return [findings, alerts(parts.context, look, partial(holders_of, parts))]

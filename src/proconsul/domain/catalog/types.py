@@ -309,7 +309,7 @@ class NodeService(GoStruct, frozen=True, gc=False):
         return self.kind in GATEWAY_KINDS
 
     def with_default_port(self) -> NodeService:
-        """Fills in `port` with the default one of `ports`, or the first (`domain.catalog.port_forms`)."""
+        """Fills in `port` with the default one of `ports`, or the first (`domain.port_forms`)."""
         if self.port or not self.ports:
             return self
         return replace(self, port=max(self.ports, key=attrgetter("default")).port)

@@ -6,10 +6,10 @@ from typing import NamedTuple
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.compact import compact_instance
-from proconsul.domain.catalog.port_forms import with_default_ports
 from proconsul.domain.catalog.subscriptions import ViewEvent, ViewOp, ViewRequest, digest_of
 from proconsul.domain.catalog.types import CheckServiceNode, connect_target
 from proconsul.domain.codec.decoding import decode_large
+from proconsul.domain.port_forms import with_default_ports
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, map_rows
 

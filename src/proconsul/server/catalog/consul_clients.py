@@ -1,7 +1,7 @@
 """Adapts the catalog to the anti-entropy of Consul's agents, which is less tolerant than ours.
 
 Such an agent compares its services with the catalog field by field, so it must see them in its own form
-(`domain.catalog.port_forms`). It also sends a service with each result of its checks, and never the result
+(`domain.port_forms`). It also sends a service with each result of its checks, and never the result
 alone. If the service were refused, a dead instance would stay healthy.
 
 Gossip says which program a node runs. A forged tag gains nothing, because the permissions stay the same.
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import ServerSet
 from proconsul.domain.catalog import types as c
-from proconsul.domain.catalog.port_forms import in_consuls_form
+from proconsul.domain.port_forms import in_consuls_form
 from proconsul.domain.requirements import requirements
 from proconsul.gossip.core.serf import Member
 from proconsul.rpc.table import Call

@@ -8,9 +8,9 @@ from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.bounds import REPEATED_BYTES_MAX, excess_in_checks, excess_in_service
 from proconsul.domain.catalog.definitions import multierror
-from proconsul.domain.catalog.port_forms import is_same_service
 from proconsul.domain.catalog.validate import check_service
 from proconsul.domain.mesh.virtual_ips import without_virtual_tags
+from proconsul.domain.port_forms import is_same_service
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.state.tables import Tables

@@ -8,8 +8,8 @@ from proconsul.agent.local_state import LocalState
 from proconsul.agent.sync.comparison import compare_services
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import types as c
-from proconsul.domain.catalog.port_forms import in_consuls_form, with_default_ports
 from proconsul.domain.kv.txn import TxnResponse, TxnResult
+from proconsul.domain.port_forms import in_consuls_form, with_default_ports
 from proconsul.domain.queries.types import PreparedQueryExecuteResponse
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response, filled_response
