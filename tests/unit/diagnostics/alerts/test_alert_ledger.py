@@ -5,8 +5,6 @@ import json
 import random
 from copy import replace
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
@@ -157,8 +155,7 @@ async def test_a_takeover_empties_only_the_version_that_it_has_read() -> None:
 
 async def test_only_a_proven_server_gets_the_ledger() -> None:
     context = ServerInMemory(acl_enabled=True)
-    parts: Any = SimpleNamespace(context=context)
-    _, endpoint = endpoints.alerts(parts, None).endpoints  # type: ignore[arg-type]
+    _, endpoint = endpoints.alerts(context, None, dict).endpoints  # type: ignore[arg-type]
     with pytest.raises(PermissionDeniedError):
         await endpoint.handler(stored.AlertLedger(), Call(EVERYTHING, None))
 
