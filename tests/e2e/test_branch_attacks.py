@@ -193,6 +193,7 @@ def _become_the_primary(sites: Sites) -> None:
         assert agent["Config"]["PrimaryDatacenter"] == expected
 
 
+@pytest.mark.nightly
 def test_only_a_full_member_takes_the_federation(sites: Sites) -> None:
     _steal_secrets(sites)
     _run_a_command_in_a_sidecar(sites)

@@ -34,6 +34,7 @@ def link(worlds: Worlds) -> Iterator[Link]:
         yield link
 
 
+@pytest.mark.nightly
 @pytest.mark.timed
 def test_traffic_takes_a_detour_and_returns_without_closing_a_connection(link: Link) -> None:
     with ExitStack() as stack:

@@ -27,6 +27,9 @@ from tests.support.edge_routes import bearer, provider, rule, token_of, with_met
 from tests.support.spellings import host_spellings_of, query_spellings_of, spellings_of
 
 pytestmark = [pytest.mark.peer, pytest.mark.ci]
+for_each_server = pytest.mark.parametrize(
+    "server", [SERVERS[0], *(pytest.param(name, marks=pytest.mark.nightly) for name in SERVERS[1:])]
+)
 
 PERMISSIONS = [
     {"Action": "deny", "HTTP": {"Header": [{"Name": "Host", "Exact": STAFF_HOST}]}},
@@ -187,14 +190,14 @@ def assert_no_bypass(sites: ProtectedServers, server: str, count: int) -> None:
 
 
 @pytest.mark.parametrize("count", [30, pytest.param(1000, marks=pytest.mark.explore)])
-@pytest.mark.parametrize("server", SERVERS)
+@for_each_server
 def test_no_spelling_of_a_path_reaches_a_protected_handler(
     sites: ProtectedServers, server: str, count: int
 ) -> None:
     assert_no_bypass(sites, server, count)
 
 
-@pytest.mark.parametrize("server", SERVERS)
+@for_each_server
 def test_no_spelling_of_a_host_passes_its_denial(sites: ProtectedServers, server: str) -> None:
     requests = [("GET /", host) for host in host_spellings_of(STAFF_HOST)]
     absolute = [(f"GET http://{host}/", "a.test") for _, host in requests]
@@ -215,7 +218,7 @@ def test_no_spelling_of_a_host_passes_its_jwt(sites: ProtectedServers) -> None:
     ]
 
 
-@pytest.mark.parametrize("server", SERVERS)
+@for_each_server
 def test_no_spelling_of_a_query_passes_its_jwt(sites: ProtectedServers, server: str) -> None:
     lines = [f"GET /do?{query}" for query in query_spellings_of("job", "purge")]
     assert sum(send(sites.direct[server], line).handler == "purge" for line in lines) > 6
@@ -240,7 +243,7 @@ def test_each_protection_responds_with_its_own_status(
     assert send(sites.public["express"], f"GET {target}", host).status == status
 
 
-@pytest.mark.parametrize("server", SERVERS)
+@for_each_server
 def test_all_other_requests_arrive_as_they_were_sent(sites: ProtectedServers, server: str) -> None:
     public = sites.public[server]
     for target in ORDINARY:

@@ -58,7 +58,7 @@ def test_calls_go_on_and_fail_over_without_servers_and_agents(services: Services
         pytest.param(dead_applications, marks=pytest.mark.explore),
         dead_instances,
         pytest.param(dead_gateway, marks=pytest.mark.explore),
-        silent_gateway,
+        pytest.param(silent_gateway, marks=pytest.mark.nightly),
         pytest.param(dead_datacenter, marks=pytest.mark.explore),
     ],
 )

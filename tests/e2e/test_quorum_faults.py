@@ -171,6 +171,7 @@ async def test_nothing_is_lost_and_writes_go_on(
         assert ours <= theirs + SLACK_S
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("how", [pytest.param("leave", marks=pytest.mark.nightly), "SIGTERM"])
 async def test_a_leader_that_goes_costs_no_election(worlds: Worlds, how: str) -> None:
     with worlds(WITH_DEFAULTS) as world:

@@ -46,6 +46,7 @@ def _cut_power(shop: NatSite) -> None:
     _start_sidecar(shop)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("mistake", "error"),
     [

@@ -31,7 +31,9 @@ def clusters(tmp_path: Path) -> Iterator[Callable[..., MixedQuorum]]:
         agents.close()
 
 
-@pytest.mark.parametrize("mixture", ["oot", "ott", pytest.param("ooo", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "mixture", ["oot", *(pytest.param(row, marks=pytest.mark.nightly) for row in ("ott", "ooo"))]
+)
 def test_a_life_of_a_cluster(clusters: Callable[..., MixedQuorum], mixture: str) -> None:
     cluster = clusters(mixture)
     cluster.settled()
@@ -89,7 +91,7 @@ def _has_snapshot_beyond(server: AgentProcess, index: int) -> bool:
     return int(server.get("/v1/agent/self")["Stats"]["raft"]["last_snapshot_index"]) > index
 
 
-@pytest.mark.parametrize("mixture", ["oot", "ott"])
+@pytest.mark.parametrize("mixture", ["oot", pytest.param("ott", marks=pytest.mark.nightly)])
 def test_snapshots_are_installed(clusters: Callable[..., MixedQuorum], mixture: str) -> None:
     """A server that lost everything, or lags far behind, gets the leader's snapshot."""
     small = {"raft_snapshot_threshold": 20, "raft_trailing_logs": 5, "raft_snapshot_interval": "1s"}

@@ -60,7 +60,7 @@ def _read(path: Path) -> tuple[HardState, list[Entry]]:
     suppress_health_check=[HealthCheck.function_scoped_fixture],
 )  # fmt: skip
 @given(st.lists(st.tuples(st.integers(0), st.integers(1, 255)), min_size=1, max_size=4))
-@pytest.mark.ci
+@pytest.mark.nightly
 def test_flipped_bits_of_the_log(sound: Path, flips: list[tuple[int, int]]) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         path = Path(scratch) / "raft"
@@ -80,7 +80,7 @@ def test_flipped_bits_of_the_log(sound: Path, flips: list[tuple[int, int]]) -> N
     suppress_health_check=[HealthCheck.function_scoped_fixture],
 )  # fmt: skip
 @given(st.integers(0, 5 * 4096 - 1), st.integers(1, 255))
-@pytest.mark.ci
+@pytest.mark.nightly
 def test_a_flipped_bit_of_the_journal(recent: Path, at: int, mask: int) -> None:
     """In the last batch it looks like a write that a crash cut short: that one may be missing."""
     with tempfile.TemporaryDirectory() as scratch:

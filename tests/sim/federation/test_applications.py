@@ -101,7 +101,7 @@ def test_the_token_of_a_service_changes_only_its_own_instance(federation: Federa
         )
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 def test_services_outlast_a_restore_from_before_them_a_promotion_and_reboots(
     federation: Federation,
 ) -> None:
@@ -169,7 +169,7 @@ def test_repeating_the_command_replaces_a_deleted_token_and_keeps_the_ports(
     assert s1.get("/v1/agent/service/web")["Tags"] == ["mine", "flag"]
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 def test_a_dry_run_and_a_removal_leave_nothing_behind(federation: Federation) -> None:
     s1 = federation["s1"]
     app = federation["app"]
@@ -198,7 +198,7 @@ def test_a_dry_run_and_a_removal_leave_nothing_behind(federation: Federation) ->
     federation.until(lambda: traces() == before, 10)
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 def test_the_status_needs_no_token_and_no_agent(federation: Federation) -> None:
     deploy(federation)
     s1, t1, app = (federation[name] for name in ("s1", "t1", "app"))

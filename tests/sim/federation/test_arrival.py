@@ -52,7 +52,7 @@ def test_a_cut_site_lacks_only_the_changes_that_concern_it(federation: Federatio
     assert ("till" in _sources(s1), "till" in _sources(t1)) == (True, False)
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_only_the_flag_waits_for_a_site_that_is_known_to_be_away(federation: Federation) -> None:
     s1, _ = federation.machines.values()
@@ -149,7 +149,7 @@ def test_a_site_that_was_only_invited_is_not_awaited(federation: Federation) -> 
     assert federation["s1"].run(f"{DISCONNECT} -wait 30s").endswith(EVERYWHERE)
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 def test_the_wait_outlasts_the_leader_of_the_primary(federation: Federation) -> None:
     federation.add_datacenter("dc1", s1="server", s2="server", s3="server", g1="gateway")
     (t1,) = federation.add_datacenter("dc2", t1="server,gateway")

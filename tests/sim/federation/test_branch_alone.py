@@ -72,7 +72,7 @@ def test_a_branch_keeps_its_protocol_until_the_centre_writes_one(federation: Fed
     assert "the centre has written its service-defaults" in refused.output
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_branch_works_for_weeks_without_the_centre(federation: Federation) -> None:
     s1 = federation["s1"]

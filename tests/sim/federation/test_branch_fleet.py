@@ -163,6 +163,7 @@ def test_branches_stay_unrelated_and_in_sync_through_a_rotation_a_promotion_and_
     assert _known(federation["u1"]) == {"dc1", "dc3", "dc4"}
 
 
+@pytest.mark.nightly
 @starts_from(two_branches)
 def test_unrelated_branches_that_a_snapshot_lacks_return_after_the_loss_of_the_hub(
     federation: Federation,

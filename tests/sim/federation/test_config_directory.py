@@ -167,7 +167,7 @@ def test_a_change_of_the_default_protocol_names_the_services_that_inherit_it(
     s1.run(f"config apply -prune -yes {folder}")
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(one_server)
 def test_2000_entries_are_one_command_and_a_larger_change_is_refused_whole(
     federation: Federation,

@@ -46,7 +46,7 @@ def schedule_snapshots(server: Machine) -> None:
     server.run("reload")
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_an_idle_shop_and_its_hub_write_only_the_mark_of_their_history(
     federation: Federation,
@@ -112,7 +112,7 @@ def test_a_graceful_stop_writes_the_mark(federation: Federation) -> None:
     assert (s1.directory / MARK).exists()
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(three_servers)
 def test_servers_compare_an_unchanged_state_rarely_and_a_changed_one_soon(
     federation: Federation,

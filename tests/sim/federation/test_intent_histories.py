@@ -68,7 +68,7 @@ def assert_passes(history: History) -> None:
     assert outcome.counts["stayed open"]
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 def test_each_command_of_a_short_history_has_its_effect() -> None:
     assert_passes(SHORT)
 

@@ -127,7 +127,7 @@ def test_a_valid_file_that_cannot_start_is_replaced_even_after_a_reload(
     assert CAUSE not in findings(s1)
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @pytest.mark.parametrize("fault", ["port", "new port", "lock", "network"])
 @starts_from(one_server)
 def test_a_passing_fault_of_the_machine_does_not_put_good_files_out_of_force(

@@ -48,7 +48,7 @@ def test_a_contact_needs_permission_to_read_the_node(federation: Federation) -> 
     assert rows == [[shown["Python"], shown["OpenSSL"]]] * len(expected)
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(clients_in_both)
 def test_the_last_contact_follows_a_failure_a_return_and_an_outage(federation: Federation) -> None:
     client = federation["c1"]

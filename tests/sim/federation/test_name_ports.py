@@ -96,7 +96,7 @@ def test_a_deployment_keeps_the_port_of_an_instance_from_an_earlier_release(
     assert offered(t1) == 8080
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(2))
 @starts_from(clients_in_both)
 def test_no_sequence_of_deployments_changes_the_port(federation: Federation, seed: int) -> None:

@@ -83,7 +83,7 @@ def test_a_ship_returns_after_all_keys_and_the_primary_have_changed(
     federation.until(lambda: not office.calls(bridge), 30)
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_procedures_wait_for_an_absent_member_until_it_is_declared(federation: Federation) -> None:
     s1, t1 = federation.machines.values()

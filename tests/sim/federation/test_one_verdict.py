@@ -25,6 +25,7 @@ def hub_with_two_shops(federation: Federation) -> None:
     federation.sleep(15)
 
 
+@pytest.mark.nightly
 @starts_from(hub_with_two_shops)
 def test_a_refused_replacement_is_the_cause_of_its_silent_shop(federation: Federation) -> None:
     hub = federation["s1"]
@@ -47,6 +48,7 @@ def test_a_refused_replacement_is_the_cause_of_its_silent_shop(federation: Feder
     assert "refused" not in federation.until(hub.status).output + hub.run("federation invitations")
 
 
+@pytest.mark.nightly
 @starts_from(hub_with_two_shops)
 def test_no_shop_is_blamed_or_given_up_while_the_gateway_of_the_hub_is_down(
     federation: Federation,
@@ -63,6 +65,7 @@ def test_no_shop_is_blamed_or_given_up_while_the_gateway_of_the_hub_is_down(
         assert "federation remove" not in output
 
 
+@pytest.mark.nightly
 @starts_from(hub_with_two_shops)
 def test_a_box_in_the_post_lacks_no_keys(federation: Federation) -> None:
     hub = federation["s1"]
@@ -84,6 +87,7 @@ def test_a_healthy_status_is_short_and_has_no_internals(federation: Federation) 
     assert "generation" in hub.run("federation status -all")
 
 
+@pytest.mark.nightly
 @starts_from(hub_with_two_shops)
 def test_a_till_that_is_switched_off_does_not_get_its_shop_probed_all_night(
     federation: Federation,
@@ -110,6 +114,7 @@ def test_a_box_in_the_post_is_not_listed_as_a_branch(federation: Federation) -> 
         assert "spokes: none; branches: dc2, dc3\n" in federation["s1"].run(command)
 
 
+@pytest.mark.nightly
 @starts_from(hub_with_two_shops)
 def test_alerts_follow_the_clock_of_the_hub_itself(federation: Federation) -> None:
     def is_alerted() -> bool:

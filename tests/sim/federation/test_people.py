@@ -244,7 +244,7 @@ def hub_and_three_sites(federation: Federation) -> None:
     federation.add_datacenter("dc4", v1="server,gateway")
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @pytest.mark.parametrize("signer", [pytest.param("s1", marks=pytest.mark.nightly), "t1"])
 @starts_from(hub_and_three_sites)
 def test_a_sign_in_with_its_certificate_costs_idle_sites_as_much_as_one_token(

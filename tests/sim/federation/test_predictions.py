@@ -105,7 +105,7 @@ def stop(federation: Federation, loss: str) -> None:
                 machine.power_off()
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "loss",
     [

@@ -125,7 +125,7 @@ def test_sites_that_run_eight_hours_a_day_rotate_without_a_dead_machine(
     assert before.isdisjoint(roots_of(federation["t1"]))
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "phase",
     [
@@ -177,7 +177,7 @@ def test_a_site_that_was_shut_out_while_away_returns_by_no_path(
     assert "revoked" in t1.converge(f"-join {federation.invite('dc2')}").output
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", ["-branch", pytest.param("-full", marks=pytest.mark.nightly)])
 def test_a_site_that_has_outlasted_its_root_is_admitted_by_the_command_in_its_status(
     federation: Federation, kind: str
@@ -220,7 +220,7 @@ def test_a_primary_that_has_outlasted_its_roots_follows_the_runbook(federation: 
     federation.until(lambda: c1.is_ready() and s1.status())
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("wrong", "years"),
     [
@@ -305,7 +305,7 @@ def test_a_rotation_skips_a_dead_machine_after_three_hours(federation: Federatio
     federation.until(c1.is_ready)
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 def test_three_servers_renew_their_roots_while_one_is_off(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -323,7 +323,7 @@ def test_three_servers_renew_their_roots_while_one_is_off(
     federation.until(lambda: s3.is_ready() and roots_of(s3) == roots_of(s1) and s1.status())
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_a_due_root_waits_until_the_other_member_agrees_on_the_date(federation: Federation) -> None:
     s1, t1 = federation.machines.values()
@@ -356,7 +356,7 @@ def test_an_operators_rotation_replaces_a_renewal_that_is_in_progress(
     assert set(s1.get("/v1/operator/agent-ca")["Roots"]).isdisjoint(renewal["Roots"])
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_a_renewal_begins_again_if_its_key_is_lost_with_the_primary(federation: Federation) -> None:
     s1, t1 = federation.machines.values()

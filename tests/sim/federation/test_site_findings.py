@@ -99,7 +99,7 @@ def test_a_finding_needs_operator_read_and_names_only_a_readable_service(
         assert (response is not None) == may_ask
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(two_shops)
 def test_a_dead_till_is_seen_at_the_hub_until_it_is_repaired(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -274,7 +274,7 @@ def test_a_failover_is_a_warning_and_a_lost_quorum_is_reported(federation: Feder
     federation.until(lambda: "dc2 no-leader critical" in scraped(s1))
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(two_shops)
 def test_the_list_of_machines_says_which_need_a_restart(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
