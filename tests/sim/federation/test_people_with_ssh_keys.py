@@ -5,6 +5,7 @@ from collections.abc import Callable
 from copy import replace
 from datetime import datetime
 from functools import partial
+from itertools import groupby
 from typing import Any, cast
 from unittest import mock
 
@@ -313,9 +314,12 @@ def test_an_entrance_leaves_a_server_that_is_cut_off_and_never_returns_to_its_li
     federation.until(lambda: keys() == (public_key("new"),), 30)
 
     isolate(with_entrance=True)
+    seen = []
     for _ in range(30):
         federation.sleep(5)
-        assert keys() == (public_key("new"),)
+        seen.append(keys())
+    # A server without a quorum confirms nothing, so the list expires.
+    assert [row for row, _ in groupby(seen)] == [(public_key("new"),), ()]
     assert not following.done()
 
 
