@@ -18,7 +18,7 @@ from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.net.stream import PeerInfo
 from tests.support.promotion_support import MASTER
 from tests.support.single_server import call, error_of, leading_server
-from tests.unit.domain.catalog.test_port_forms import ADMIN, HTTP, OURS, THEIRS
+from tests.unit.domain.test_port_forms import ADMIN, HTTP, OURS, THEIRS
 
 MEMBERS = {
     "n1": Member("n1", ("10.0.0.1", 8301), {"build": "2.0.4:"}, MemberStatus.ALIVE),
