@@ -10,11 +10,12 @@ its replicas must be equal. So every response converts, and so does a write on i
 
 import re
 from contextlib import suppress
+from copy import replace
 from functools import cache
 from typing import Any, get_args
 
 from msgspec import Struct
-from msgspec.structs import astuple, replace
+from msgspec.structs import astuple
 
 from proconsul.domain.catalog.types import NodeService, RegisterRequest, ServicePort
 from proconsul.domain.fields import declared_fields
