@@ -99,14 +99,17 @@ def figures(options: argparse.Namespace, size: state.Size) -> Iterator[Figure]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--current", help="the path of Consul 2.0.4")
+    peer = parser.add_mutually_exclusive_group()
+    peer.add_argument("--current", help="the path of Consul 2.0.4")
+    peer.add_argument("--base", type=Path, help="another work tree of ours, in Consul's place")
     parser.add_argument("--only", default="", help="a regular expression for `family operation`")
     parser.add_argument("--sizes", type=int, nargs="+", choices=(1, 10), default=(1, 10))
     parser.add_argument("--save", type=Path, help="write all figures to this file")
     parser.add_argument("--network", default="127.59.1", help="the first part of the addresses")
-    parser.set_defaults(consul="", base=None, alone=False)
+    parser.set_defaults(consul="", alone=False)
     options = parser.parse_args()
-    print(f"{'CPU time in ms':69}{'proconsul':>9}{'Consul':>9}{'ratio':>7}")
+    other = "base" if options.base else "Consul"
+    print(f"{'CPU time in ms':69}{'proconsul':>9}{other:>9}{'ratio':>7}")
     found = []
     for factor in options.sizes:
         for figure in figures(options, state.Size(factor)):
