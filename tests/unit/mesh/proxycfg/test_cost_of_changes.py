@@ -21,6 +21,7 @@ from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
 from tests.support.mesh_in_memory import NODE, READS_ALL, MeshInMemory, settle, sidecar
 from tests.support.proxy_support import running_agent
+from tests.support.scheduling import use_clock
 
 pytestmark = pytest.mark.virtual_time
 
@@ -34,7 +35,7 @@ CHANGES: dict[str, Callable[[MeshInMemory], None]] = {
 
 
 async def calls_after(change: Callable[[], object]) -> Counter[str]:
-    """Counts the calls that follow a commit, by function. The scheduler's depend on the real time."""
+    """Counts the calls that follow a commit, by function, except those of the scheduler."""
     calls = Counter[str]()
 
     def note(frame: FrameType, event: str, _argument: object) -> None:
@@ -42,6 +43,8 @@ async def calls_after(change: Callable[[], object]) -> Counter[str]:
         if event == "call" and module.startswith("proconsul.") and ".runtime." not in module:
             calls[frame.f_code.co_qualname] += 1
 
+    # In real time, the end of a slice would decide whether a proxy sees two inputs change together.
+    use_clock(float)
     await settle()
     change()
     sys.setprofile(note)
