@@ -56,7 +56,8 @@ _IDENTITY_FLAG = strings_flag(
 
 _AS_SERVICE_FLAG = bool_flag(
     "as-service",
-    "Accept an identity that is a registered service. She can then call all that this service may call.",
+    "Accept an identity that is a registered service. She can then call all that this service may call."
+    " Each renewal needs it again.",
 )
 
 

@@ -34,7 +34,8 @@ _MADE_BY = string_flag(
 
 @command(
     strings_flag(
-        "role", "server, gateway, edge or client. May be repeated. Default: server and gateway."
+        "role",
+        "server, gateway, edge, ssh or client. May be repeated. Default: server and gateway.",
     ),
     strings_flag("service", "A service name that its machines may use. May be repeated."),
     strings_flag(

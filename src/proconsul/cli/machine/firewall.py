@@ -27,7 +27,8 @@ def restore(parsed: Parsed) -> None:
     other local users from the ports of services, devices and upstreams, and from posing
     as the stopped agent. They also let one address hold at most half of a gateway's
     connections. The command also locks any Unix accounts that `people add` has once made
-    for sshd, and starts the shared Envoy for declared devices. Our units run it by themselves.
+    for sshd, and starts the shared Envoy for declared devices. Our units run it by themselves,
+    and the unit proconsul-firewall restores the rules after a flush, usually within a second.
     Run it as root, for example after you have installed nftables.
 
     $ proconsul services firewall

@@ -24,7 +24,11 @@ from proconsul.util.refusal import Refusal
 
 @command(
     bool_flag("yes", "Do not ask. Without a terminal, this flag is needed."),
-    bool_flag("force", "Go on although others need this machine, or nobody can tell."),
+    bool_flag(
+        "force",
+        "Go on although others need this machine, or nobody can tell. If the refusal names"
+        " machines, use it only if those are gone, too.",
+    ),
     bool_flag("dry-run", "List the steps, and change nothing."),
     DIR_FLAG,
     JSON_FLAG,

@@ -77,7 +77,8 @@ _INSTANCE_FLAGS = {
     ),
     string_flag(
         "upstream-bind",
-        "A further IP address at which the upstreams listen, such as that of a container's bridge.",
+        "A further IP address at which the upstreams listen, such as that of a container's bridge."
+        " Every host that reaches it can call them as this service.",
     ),
     strings_flag(
         "allow-user",
@@ -145,7 +146,8 @@ def add(parsed: Parsed) -> None:
     $ proconsul services add -id api-v2 -port 8081 -check /health api
 
     Repeat it with all options to change the service, or with none to repair it.
-    Its TLS options, its users and your own edits of its file stay:
+    Its TLS options, its users and your own edits of its file stay. If an option
+    contradicts an edit, the command names it and changes nothing:
 
     $ proconsul services add web
     """
@@ -175,8 +177,9 @@ def remove(parsed: Parsed) -> None:
     """Drains and deregisters a service from "proconsul services add", stops its sidecar,
     and deletes its files and its token. The machine keeps its grant. Run it as root.
     An instance that was added with -id is removed by that ID. If calls to it are still
-    open after the wait, it stays drained, and the exit status is 1. The command also
-    forgets a service of this machine's predecessor that you do not want to restore.
+    open after the wait, it stays drained, and the exit status is 1. The application's own
+    calls to its upstreams end with the sidecar. The command also forgets a service of this
+    machine's predecessor that you do not want to restore.
 
     $ proconsul services remove web
     $ proconsul services remove -force -timeout 5s db

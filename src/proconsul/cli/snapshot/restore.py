@@ -48,7 +48,8 @@ class _Overrides(NamedTuple):
     bool_flag(
         "foreign",
         "Restore it even if it is of another cluster or datacenter. A datacenter without keys,"
-        " intentions and hand-made ACLs does not need this.",
+        " intentions and hand-made ACLs does not need this. Without -access=keep, another cluster's"
+        " tokens replace yours without a question, and the one in tokens/management stops working.",
     ),
     DECRYPT_FLAG,
     *STORE_FLAGS,

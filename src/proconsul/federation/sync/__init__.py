@@ -5,6 +5,7 @@ docs/design/replication.md has the design.
 A *row* is one encoded config entry, intention, policy, role or token. The rows of a kind form a hash *tree*.
 A *unit* is a group of kinds that a site commits together: entries with intentions, or all ACLs. A *state* is
 the content of a unit at one moment, and its *tag* is a hash of the digests of its trees.
+The units are independent, so a new token may arrive before or after an entry that was written later.
 
 One change passes through the modules in this order:
 

@@ -4,6 +4,10 @@ A caller names a port in the handshake (ALPN), which gateways pass on unread. Th
 port take both the calls that name it and those that name none, so a device with one port needs no further TLS
 context. Each further port has chains of its own, which end with the port or with their caller. One more
 chain refuses all other ports. UDP ports are served like further ones.
+
+A proxy that knows no ports ignores these names. The built-in proxy therefore stops unless the called side
+chooses one of them, which a calling Envoy cannot check. The SSH entrance always has a port, so it also offers
+the ordinary hints. Only a declared device, or one with several ports, refuses those.
 """
 
 from collections.abc import Iterable, Iterator

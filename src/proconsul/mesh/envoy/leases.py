@@ -9,10 +9,16 @@ listener renews them all. The builders note leases in a chain's metadata, and `x
     of a peer's HTTP requests      no caller of that peer has lost its access
     of a gateway for an export     the export exists
     of an ingress gateway          its route exists, and TLS stays on or off
+    of a device                    its port also exists, and remains the first or a further one
+    of an upstream                 it exists, and no peering with one of its targets is deleted
+    in permissive mode             the mode stays on
 
 A lease has a generation, which disconnects, removals and revocations raise. A generation that falls, as in a
 restore, closes nothing. A retired chain must also have the marks of all current guards, so that no open
 connection avoids a new authorizer.
+
+A declared device's chains hold a lease on its declared host. So a new `Address` ends their connections, and a
+new response of DNS does not.
 
 See docs/design/envoy.md.
 """
