@@ -48,6 +48,7 @@ BENCHMARKS = {
     "links": Benchmark("bench.links", "--consul {}"),
     "http-proxy": Benchmark("bench.http_proxy"),
     "idle-sites": Benchmark("bench.idle", "--consul {}"),
+    "small-site": Benchmark("bench.small_site"),
     "devices": Benchmark("bench.devices"),
     "udp": Benchmark("bench.udp"),
     "entrance": Benchmark("bench.entrance"),
