@@ -51,6 +51,9 @@ def test_a_branch_without_an_inbound_port_joins_and_is_called(tmp_path: Path) ->
         hub.until("proconsul federation status")
         shop.run(f"timeout 5 bash -c ': < /dev/tcp/{hub.shell.address}/8443'")
         hub.run(f"! timeout 1 bash -c ': < /dev/tcp/{shop.router.address}/8443'")
+        has_one_worker = "pgrep -g $connect -f -- '--concurrency 1'"
+        shop.run(has_one_worker)
+        hub.run(f"! {has_one_worker}")
 
 
 @pytest.mark.nightly

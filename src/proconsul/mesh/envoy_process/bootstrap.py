@@ -44,6 +44,8 @@ _CONNECTION_MONITOR_SINCE = (1, 30)
 VERSION_TIMEOUT_S = 120.0
 _HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-time-s",
                 "--base-id", "--use-dynamic-base-id", "--disable-hot-restart")  # fmt: skip
+_WATCHDOG = {"miss_timeout": "10s", "megamiss_timeout": "60s"}
+"""A watchdog only counts stalls. With Envoy's 0.2 s, it would wake each thread ten times a second."""
 
 DRAIN_S = 1
 INGRESS_DRAIN_S = 15
@@ -117,6 +119,7 @@ class Bootstrap:
             },
             "static_resources": {"clusters": [self._agent_cluster()]},
             "layered_runtime": {"layers": [{"name": "proconsul", "static_layer": runtime}]},
+            "watchdogs": {"main_thread_watchdog": _WATCHDOG, "worker_watchdog": _WATCHDOG},
             "dynamic_resources": {
                 "lds_config": ads,
                 "cds_config": ads,

@@ -57,6 +57,9 @@ _INGRESS = "ingress-gateway"
 _MESH = "mesh-gateway"
 _TUNNELS_SINCE = (1, 40)
 """The first release of Envoy with all settings that tunnels use."""
+_WORKER_OPTIONS = ("--concurrency", "--cpuset-threads")
+_BRANCHES_TIMEOUT_S = 3.0
+"""An agent without servers holds the request, and Envoy must not wait for that."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,6 +126,10 @@ class EnvoyLauncher:
         bootstrap = _with_statistics(bootstrap, service, secrets.token_hex())
         drain_s = INGRESS_DRAIN_S if service.kind in (_API, _INGRESS) else DRAIN_S
         document = self._render(bootstrap, service)
+        has_workers = any(argument.startswith(_WORKER_OPTIONS) for argument in arguments)
+        if not has_workers and _is_in_branch(self._client, service):
+            # Each idle worker costs a small machine CPU time, and one carries more than its link.
+            arguments = ["--concurrency", "1", *arguments]
         exec_envoy(binary, document.encode(), with_quick_drain(arguments, drain_s))
 
     def _with_splicer(self, bootstrap: Bootstrap) -> Bootstrap:
@@ -293,6 +300,17 @@ def _with_short_paths(bootstrap: Bootstrap) -> Bootstrap:
         agent_socket = portable.shorten_socket_path(bootstrap.agent.socket_path)
     agent = replace(bootstrap.agent, socket_path=agent_socket)
     return replace(bootstrap, admin_socket=admin_socket, agent=agent)
+
+
+def _is_in_branch(client: Client, service: AgentService) -> bool:
+    """Returns False if that is unknown, as for the shared Envoy, which has no registration."""
+    if not service.datacenter:
+        return False
+    try:
+        branches = client.using(timeout_s=_BRANCHES_TIMEOUT_S).federation.branches()
+    except ApiError:  # Consul lacks the operation, and a narrow token may not use it.
+        return False
+    return service.datacenter in branches
 
 
 def _has_acls(client: Client) -> bool:

@@ -36,8 +36,8 @@ GATEWAY_KINDS = {
 HELP = """
   Writes the bootstrap configuration of an Envoy that is a sidecar or a gateway,
   and then runs Envoy in place of this command, with the options after "--"
-  (such as --concurrency 1) passed on to it. The token needs service:write for
-  the service that the proxy represents.
+  passed on to it. In a branch, the default of --concurrency is 1. The token
+  needs service:write for the service that the proxy represents.
 
   Runs the sidecar of the service "web". Every Envoy on a machine needs an
   admin port of its own:

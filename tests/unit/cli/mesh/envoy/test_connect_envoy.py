@@ -37,6 +37,9 @@ class Agent:
     status: int = 200
     early: list[tuple[int, str]] = field(default_factory=list)
     """Errors that the next requests get first."""
+    datacenter: str = ""
+    branches: tuple[int, str] = (404, "")
+    """The status and body of the list of branches."""
 
 
 @pytest.fixture
@@ -70,8 +73,11 @@ def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
                 )
             elif self.path == "/v1/agent/services":
                 self.respond(state.services)
+            elif self.path == "/v1/internal/federation/branches":
+                state.early.append(state.branches)
+                self.respond(None)
             else:
-                self.respond(GATEWAY)
+                self.respond(GATEWAY | {"Datacenter": state.datacenter})
 
     server = http.server.HTTPServer(("127.0.0.1", 0), Handler)
     state = Agent(f"127.0.0.1:{server.server_port}")
@@ -372,6 +378,44 @@ def test_envoy_is_run_with_the_arguments_after_two_dashes(
     assert run([*argv, "--", "--concurrency", "1"]) == 1
     drain = ["--drain-time-s", "1", "--drain-strategy", "immediate"]
     assert calls == [(str(binary), "gw-1", ["--concurrency", "1", *drain])]
+
+
+@pytest.mark.parametrize(
+    ("branches", "given", "expected"),
+    [
+        ((200, '["depot", "shop"]'), "-l warn", "--concurrency 1 -l warn"),
+        ((200, '["shop"]'), "--concurrency 4", "--concurrency 4"),
+        ((200, '["shop"]'), "--cpuset-threads", "--cpuset-threads"),
+        ((200, '["depot"]'), "", ""),
+        ((404, ""), "", ""),
+        ((403, "Permission denied"), "", ""),
+        ((500, "No known Consul servers"), "", ""),
+    ],
+)
+def test_only_in_a_known_branch_envoy_defaults_to_one_worker(
+    agent: Agent,
+    monkeypatch: pytest.MonkeyPatch,
+    branches: tuple[int, str],
+    given: str,
+    expected: str,
+) -> None:
+    agent.datacenter = "shop"
+    agent.branches = branches
+    calls = []
+    monkeypatch.setattr(launcher, "exec_envoy", lambda _binary, _json, extra: calls.append(extra))
+    argv = ["-http-addr", agent.address, "-proxy-id=gw-1", "-envoy-binary=/bin/true"]
+    assert run([*argv, "--", *given.split()]) == 0
+    assert calls == [[*expected.split(), "--drain-time-s", "1", "--drain-strategy", "immediate"]]
+
+
+def test_watchdogs_are_slow_and_statistics_keep_their_timer(
+    agent: Agent, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """With `stats_flush_on_admin`, each read would get the histograms of the read before it."""
+    bootstrap = bootstrap_of(capsys, "-http-addr", agent.address, "-proxy-id=gw-1")
+    timeouts = {name: row["miss_timeout"] for name, row in bootstrap["watchdogs"].items()}
+    assert timeouts == {"main_thread_watchdog": "10s", "worker_watchdog": "10s"}
+    assert not bootstrap.keys() & {"stats_flush_on_admin", "stats_flush_interval"}
 
 
 def test_arguments_and_binary(tmp_path: Path) -> None:
