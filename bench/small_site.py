@@ -51,10 +51,10 @@ NEBULA_HUB = "192.168.100.1"
 NEBULA_SITE = "192.168.100.2"
 UPSTREAM_PORT = 5000
 SETTLING_S = 60.0
-ROUNDS = 5
-ROUND_BYTES = 200_000_000
-ROUND_CONNECTIONS = 20
-CONNECTION_PAUSE_S = 0.05
+CONNECTIONS = 200
+DOWNLOADS = 10
+DOWNLOAD_BYTES = 100_000_000
+CONNECTION_PAUSE_S = 0.03
 """It lets a tunnel replace the connection that the last call has taken."""
 # The helper writes to /run and /etc, so it gets copies of its own.
 _FIREWALL_HELPER = """mount -t tmpfs none /run && mkdir /run/upper /run/work &&
@@ -174,6 +174,15 @@ def _with_groups(row: str, figures: Mapping[str, float]) -> Column:
     return {row: sum(figures.values())} | (parts if figures[site_usage.AGENT] else {})
 
 
+def _own_turns(all_ready: threading.Barrier, place: int, count: int) -> Iterator[None]:
+    """Yields while all other sites wait. Turns are short, so that other load meets all sites alike."""
+    for turn in range(count * all_ready.parties):
+        all_ready.wait()
+        if turn % all_ready.parties == place:
+            yield
+    all_ready.wait()
+
+
 def measure(network: Network, idle_s: float, all_ready: threading.Barrier, place: int) -> Column:
     """Measures one site. `place` is its turn among the parties of the barrier."""
     with (
@@ -190,20 +199,16 @@ def measure(network: Network, idle_s: float, all_ready: threading.Barrier, place
         processes = site_usage.resident_processes(sites.site.namespace)
         idle = _idle(sites.site, processes, idle_s)
         first_bytes_s = []
+        for _ in _own_turns(all_ready, place, CONNECTIONS):
+            time.sleep(CONNECTION_PAUSE_S)
+            first_bytes_s.append(_download(sites, 1))
         download_cpu_s = 0.0
-        for turn in range(ROUNDS * all_ready.parties):
-            all_ready.wait()
-            if turn % all_ready.parties != place:
-                continue
-            for _ in range(ROUND_CONNECTIONS):
-                time.sleep(CONNECTION_PAUSE_S)
-                first_bytes_s.append(_download(sites, 1))
+        for _ in _own_turns(all_ready, place, DOWNLOADS):
             download_cpu_s -= sum(site_usage.cpu_s(processes).values())
-            _download(sites, ROUND_BYTES)
+            _download(sites, DOWNLOAD_BYTES)
             download_cpu_s += sum(site_usage.cpu_s(processes).values())
-        all_ready.wait()
     return {
-        "CPU for a GB, s": download_cpu_s * 1e9 / (ROUNDS * ROUND_BYTES),
+        "CPU for a GB, s": download_cpu_s * 1e9 / (DOWNLOADS * DOWNLOAD_BYTES),
         **idle,
         "First byte of a new connection, ms": statistics.median(first_bytes_s) * 1000,
     }
