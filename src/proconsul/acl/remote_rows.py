@@ -24,6 +24,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.errors import TransportError
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.sweeper import Sweeper
 from proconsul.settings.acl import AclSettings
 from proconsul.telemetry.metrics import Metrics
@@ -171,7 +172,7 @@ class RemoteRows:
             except (ProconsulError, TimeoutError) as error:
                 self._note_disabled(error)
                 self._index = 0
-                await asyncio.sleep(QUERY_RETRY_S)
+                await next_poll(QUERY_RETRY_S)
         await asyncio.sleep(earliest - self._env.monotonic())
         self._cached.clear()
         for cache in (self.tokens, self.policies, self.roles):

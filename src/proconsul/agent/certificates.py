@@ -22,6 +22,7 @@ from proconsul.domain.diagnosis.findings import Component, FaultPlace, FindingRo
 from proconsul.domain.diagnosis.held_certificates import CertificateRow
 from proconsul.domain.federation.remedies import Remedy, remedy_text
 from proconsul.net.tls_config import TlsContexts
+from proconsul.runtime.polling import next_poll
 from proconsul.settings.telemetry import CertificateTelemetry
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
@@ -142,7 +143,7 @@ class CertificateWatch:
         """Looks every `LOOK_S` seconds until cancelled."""
         while True:
             await self.look()
-            await asyncio.sleep(LOOK_S)
+            await next_poll(LOOK_S)
 
     async def look(self) -> None:
         """Say what changed since the last look, warn of what ends soon, and measure."""

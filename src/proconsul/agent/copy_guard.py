@@ -31,6 +31,7 @@ from proconsul.domain.operator.copies import AgentAddress, IdentityClaim, Signed
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.runtime import systemd
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ProconsulError, WireError
@@ -184,7 +185,7 @@ class CopyGuard:
             if (suspects or contest.running_s >= due_s) and self._is_staying():
                 due_s = contest.running_s + retry_s
                 _ = self._query([*suspects, *self._record.former])
-            await asyncio.sleep(TICK_S)
+            await next_poll(TICK_S)
 
     def note_stopping(self) -> None:
         """An agent that stops makes no claim, so that a successor may start meanwhile."""

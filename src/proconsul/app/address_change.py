@@ -26,6 +26,7 @@ from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.domain.enrolment.machines import GATEWAY_SERVICE
 from proconsul.net.local_addresses import can_bind
 from proconsul.runtime import systemd
+from proconsul.runtime.polling import next_poll
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ConfigError
 
@@ -58,7 +59,7 @@ async def wait_for_new_address(config: AgentConfig, fallback: ConfigFallback | N
                 return address
             log.error("this machine has lost %s. To use %s, restart the agent", own, address)
             reported = address
-        await asyncio.sleep(CHECK_S)
+        await next_poll(CHECK_S)
 
 
 async def _configured_address(config: AgentConfig, fallback: ConfigFallback | None) -> str:

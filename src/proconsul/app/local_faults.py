@@ -15,6 +15,7 @@ from pathlib import Path
 
 from proconsul.domain.diagnosis.local_faults import FAULTS_TAG, NO_RULES
 from proconsul.gossip.pool import GossipPool
+from proconsul.runtime.polling import next_poll
 from proconsul.util import closed_upstreams
 
 LOOK_S = 10.0
@@ -45,7 +46,7 @@ class LocalFaults:
     async def publish(self, lan: GossipPool) -> None:
         """Keeps the tag current until it is cancelled. Raises `SerfError`."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await next_poll(LOOK_S)
             faults = await asyncio.to_thread(self.look)
             if faults != lan.local().tags.get(FAULTS_TAG, ""):
                 await lan.update_tags({FAULTS_TAG: faults})

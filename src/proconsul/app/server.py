@@ -23,6 +23,7 @@ from proconsul.domain.federation.generations import latest_lineage
 from proconsul.federation.membership.enforcement import admit_by, keep_out
 from proconsul.gossip.pool import PoolEvent
 from proconsul.rpc.table import Method
+from proconsul.runtime.polling import next_poll
 from proconsul.server import lost_state
 from proconsul.server.capabilities.downgrade import (
     drain_before_stop,
@@ -217,7 +218,7 @@ class Server:
             self.network.gossip.measure()
             self.metrics.gauge("consul.members.fenced", len(self.network.witness.fenced()))
             self.scheduled_snapshots.measure()
-            await asyncio.sleep(MEASURE_S)
+            await next_poll(MEASURE_S)
 
     async def leave(self) -> None:
         """Leaves Raft and both gossip pools, in the order that keeps the quorum."""

@@ -3,7 +3,6 @@
 See docs/design/consensus.md.
 """
 
-import asyncio
 from base64 import b64encode
 from functools import partial
 
@@ -14,6 +13,7 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
+from proconsul.runtime.polling import next_poll
 from proconsul.server.context import ServerContext
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.subsystem import Subsystem
@@ -65,7 +65,7 @@ def gossip_keys(context: ServerContext, lan: GossipPool, routes: ServerRoutes) -
             if (keys := keys_of(lan)) != saved and context.store.metadata.has_records():
                 await context.update_record(GOSSIP_KEYS, partial(_current, context, lan))
                 saved = keys
-            await asyncio.sleep(SAVE_S)
+            await next_poll(SAVE_S)
 
     return Subsystem(
         [Endpoint(methods.ENROLMENT_GOSSIP_KEYS, Cost.POINT, read, needs_token=False)],

@@ -26,6 +26,7 @@ from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.errors import complete_by
 from proconsul.rpc.table import Empty
+from proconsul.runtime.polling import next_poll
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 
@@ -66,7 +67,7 @@ class GossipKeyFetcher:
     async def rejoin_servers(self) -> None:
         """A loop of servers, since Serf's own reconnects do not report keys. Clients have such a loop."""
         while True:
-            await asyncio.sleep(REJOIN_S)
+            await next_poll(REJOIN_S)
             if namesake := self._lan.take_namesakes().get(self._lan.local().name):
                 # One of the two learns that it was replaced.
                 with suppress(ProconsulError, OSError):
@@ -106,7 +107,7 @@ class GossipKeyFetcher:
         get the certificate with which it can learn of its successor.
         """
         while True:
-            await asyncio.sleep(REJOIN_S)
+            await next_poll(REJOIN_S)
             alive = (row for row in self._lan.members() if row.status is MemberStatus.ALIVE)
             servers = (row for row in alive if row.tags.get("role") == "consul")
             if hosts := [row.address[0] for row in servers if not is_confirmed(row.name)]:

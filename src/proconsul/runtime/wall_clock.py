@@ -5,6 +5,8 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
+from proconsul.runtime.polling import poll_delay_s
+
 CLOCK_CHECK_S = 2.0
 """The wall clock is compared with the loop's clock this often. A difference of as much counts as a jump."""
 
@@ -52,9 +54,9 @@ async def until_clock_jumps(clock: WallClock | None = None) -> AsyncIterator[Non
         if wall.take_jump():
             limit.reschedule(loop.time())
         else:
-            timer = loop.call_later(CLOCK_CHECK_S, compare)
+            timer = loop.call_later(poll_delay_s(CLOCK_CHECK_S), compare)
 
-    timer = loop.call_later(CLOCK_CHECK_S, compare)
+    timer = loop.call_later(poll_delay_s(CLOCK_CHECK_S), compare)
     try:
         async with limit:
             yield

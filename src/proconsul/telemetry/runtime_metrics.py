@@ -6,7 +6,6 @@ Python's allocator, and a pause is one run of the cyclic garbage collector. Ther
 expensive.
 """
 
-import asyncio
 import gc
 import sys
 import time
@@ -15,6 +14,7 @@ from contextvars import Context
 from proconsul import CONSUL_VERSION
 from proconsul.runtime import portable
 from proconsul.runtime.memory import Trimmer, system_heap
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scope import task_count
 lazy from proconsul.telemetry.metrics import Metrics
 
@@ -38,7 +38,7 @@ class RuntimeMetrics:
         try:
             while True:
                 self._measure()
-                await asyncio.sleep(INTERVAL_S)
+                await next_poll(INTERVAL_S)
                 _ = await self._trimmer.trim_if_needed()
         finally:
             gc.callbacks.remove(self._on_collection)

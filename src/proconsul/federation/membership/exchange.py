@@ -34,6 +34,7 @@ from proconsul.net.stream import PushStream
 from proconsul.net.tls_errors import TlsOwnAuthorityError
 from proconsul.rpc.client.liveness import QUIET_S
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
+from proconsul.runtime.polling import poll_delay_s
 from proconsul.runtime.scope import TaskScope, run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.routes import ServerRoutes
@@ -129,7 +130,7 @@ class MembershipExchange:
                 logged = membership.logged_changes
                 received = membership.received_changes
                 self._update_links(scope, tasks)
-                await membership.next_change(record, PARTNERS_S)
+                await membership.next_change(record, poll_delay_s(PARTNERS_S))
                 if membership.current is record:
                     continue
                 # `reconnect` replaces this set, so `forget_removed_in` cannot keep it.

@@ -9,6 +9,8 @@ import asyncio
 import time
 from collections.abc import Callable
 
+from proconsul.runtime.polling import next_poll
+
 TICK_S = 5.0
 PAUSE_S_MIN = 20.0
 """No server counts as lost after a shorter silence, and a merely busy one must not hold back its writes."""
@@ -36,4 +38,4 @@ class PauseDetector:
         """Keeps the gaps short while the process runs, until it is cancelled."""
         while True:
             self.check()
-            await asyncio.sleep(TICK_S)
+            await next_poll(TICK_S)

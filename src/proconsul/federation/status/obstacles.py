@@ -14,6 +14,7 @@ from proconsul.domain.federation.known_addresses import KNOWN_ADDRESSES, KnownAd
 from proconsul.domain.federation.remedies import Clause
 from proconsul.domain.federation.states import addresses, exposed, usable
 from proconsul.pki.certificates import facts_of
+from proconsul.runtime.polling import next_poll
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.address import host_port, is_ip, parse_host_port
@@ -119,7 +120,7 @@ class TunnelObstacles:
                 }
                 if present and by_site != stored:
                     await context.put_record(KNOWN_ADDRESSES, KnownAddresses(by_site))
-            await asyncio.sleep(LOOK_S)
+            await next_poll(LOOK_S)
 
     def _was_in_contact(self, site: str, since: float) -> bool:
         elapsed_s = asyncio.get_running_loop().time() - since

@@ -20,6 +20,7 @@ from proconsul.federation.sync.replica import (
     obstacle,
     require_no_obstacle,
 )
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import TOKEN_POLL_S, RateLimits, Replicator
@@ -93,7 +94,7 @@ class Follower:
         activity = self._activity()
         probed_at = clock()
         while True:
-            await asyncio.sleep(TOKEN_POLL_S)
+            await next_poll(TOKEN_POLL_S)
             conditions = token(), obstacle(context)
             interval_s = PROBE_S if self._activity() == activity else ACTIVE_PROBE_S
             if conditions != refused or clock() >= probed_at + interval_s:

@@ -1,6 +1,5 @@
 """How a server reaches other datacenters through mesh gateways, and the loops that keep this up to date."""
 
-import asyncio
 import logging
 import os
 import random
@@ -28,6 +27,7 @@ from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.dialer import Destination, Dialer, DialStage, HopError, Purpose
 from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
@@ -309,4 +309,4 @@ class Federation:
             metrics.gauge("consul.federation.gateway.connections", self.traffic.connections)
             if self.transport is not None:
                 metrics.gauge("consul.federation.packet_conn.open", self.transport.connections())
-            await asyncio.sleep(METRICS_S)
+            await next_poll(METRICS_S)

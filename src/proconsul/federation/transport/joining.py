@@ -12,6 +12,7 @@ from proconsul.cluster.retry_join import JoinFunction, Resolver
 from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.federation.transport.names import wan_join_address
 from proconsul.runtime.backoff import RETRY_S_MAX, RETRY_S_MIN, Backoff
+from proconsul.runtime.polling import poll_delay_s
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.wakeup import Signal
 from proconsul.util.errors import ProconsulError
@@ -81,8 +82,11 @@ class WanJoiner:
                 else:
                     factor = len(distant) if datacenter in distant else 1
                     self._next[datacenter] = (clock() + backoff.fail() * factor, backoff)
-            soonest = min((due for due, _ in self._next.values()), default=clock() + WAN_CHECK_S)
-            if await self._changed.wait(max(RETRY_S_MIN / 4, min(WAN_CHECK_S, soonest - clock()))):
+            delays_s = [
+                poll_delay_s(WAN_CHECK_S),
+                *(due - clock() for due, _ in self._next.values()),
+            ]
+            if await self._changed.wait(max(RETRY_S_MIN / 4, min(delays_s))):
                 self._next.clear()
 
     async def _attempt(self, datacenter: str) -> bool:
@@ -149,7 +153,7 @@ class PrimaryGatewayRefresher:
                         "retry_interval=%gs error=No mesh gateways found",
                         delay,
                     )
-            await wait_for_event(self._wake, delay)
+            await wait_for_event(self._wake, poll_delay_s(delay))
 
 
 log = logging.getLogger("proconsul.server")

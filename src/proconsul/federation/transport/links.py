@@ -29,6 +29,7 @@ from proconsul.rpc.blocking import wait_s
 from proconsul.rpc.client.liveness import QUIET_S
 from proconsul.rpc.client.pings import URGENT_QUIET_S, PingTable
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
@@ -180,7 +181,7 @@ class LinkMonitor:
             if works:
                 silence_s = min(self._silence_s(name), quiet_s)
                 self.last_seen[name] = round(self._context.unix_ns() / 1e9 - silence_s, 3)
-                await asyncio.sleep(POLL_S)
+                await next_poll(POLL_S)
             else:
                 is_normal = self._context.membership.roles.reachability(name).often_offline
                 await asyncio.sleep(QUIET_S / 2 if is_normal else FAILING_INTERVAL_S)

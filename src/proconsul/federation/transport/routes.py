@@ -23,6 +23,7 @@ from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.federation.topology import Topology
 from proconsul.federation.transport.locator import GatewayLocator, GatewaySource
 from proconsul.net.gateway_probes import read_banner
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.util.address import Address
@@ -113,7 +114,7 @@ class RouteMonitor:
                 await membership.next_change(membership.current)
             bypasses = map(self._end_bypass, sorted(self._locator.bypassed))
             await run_concurrently("routes", [self._probe(topology), *bypasses])
-            await asyncio.sleep(INTERVAL_S)
+            await next_poll(INTERVAL_S)
 
     async def _probe(self, topology: Topology) -> None:
         context = self._context

@@ -25,6 +25,7 @@ from proconsul.rpc.client.liveness import QUIET_S
 from proconsul.rpc.client.pings import URGENT_QUIET_S, PingTable
 from proconsul.rpc.routing.outages import PROBED_MAX
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.polling import poll_delay_s
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
@@ -53,7 +54,7 @@ class Ranking:
         clock = asyncio.get_running_loop().time
         samples: dict[str, list[int | None]] = {}
         while True:
-            next_round = clock() + INTERVAL_S
+            next_round = clock() + poll_delay_s(INTERVAL_S)
             stored = self._context.store.config_entries
             _, entries, watch = stored.all_of_type(ServiceFailoverConfigEntry)
             is_needed = any(entry.mode == NEAREST for entry in entries)

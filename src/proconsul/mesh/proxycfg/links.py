@@ -22,6 +22,7 @@ from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import ProxyQuery
 from proconsul.rpc import methods
+from proconsul.runtime.polling import next_poll
 
 UNKNOWN_METHOD_S = 600.0
 """How often servers of Consul are asked again. They log each request."""
@@ -42,7 +43,7 @@ class SidecarRoute:
 async def round_trips_ms(query: ProxyQuery) -> dict[str, int]:
     """Returns the step of each distant datacenter. It polls, because the servers do not store them."""
     query.make_optional()
-    await asyncio.sleep(0 if query.value is None else INTERVAL_S)
+    await next_poll(0 if query.value is None else INTERVAL_S)
     try:
         response = await query.call(
             methods.INTERNAL_ROUND_TRIPS, DCSpecificRequest(allow_stale=True)

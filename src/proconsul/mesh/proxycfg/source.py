@@ -53,6 +53,7 @@ from proconsul.mesh.proxycfg.sidecar import sidecar_snapshot
 from proconsul.mesh.proxycfg.standby import ProxyState, Standby
 from proconsul.mesh.proxycfg.terminating_gateway import terminating_gateway_snapshot
 from proconsul.mesh.proxycfg.tokens import ReadingToken
+from proconsul.runtime.polling import poll_delay_s
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import compute
@@ -406,7 +407,7 @@ class ProxySource:
         recheck = loop.call_later(recheck_s, changed.set)
         try:
             while not changed.is_set() and await current_banner() is banner:
-                await wait_for_event(changed, BANNER_RECHECK_S if banner else None)
+                await wait_for_event(changed, poll_delay_s(BANNER_RECHECK_S) if banner else None)
         finally:
             recheck.cancel()
         if (pause_s := earliest - loop.time()) > 0:

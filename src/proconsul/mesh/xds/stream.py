@@ -34,6 +34,7 @@ from proconsul.mesh.xds.subscriptions import (
 from proconsul.mesh.xds.upstream_gate import UpstreamGate
 from proconsul.rpc.grpc.call import STALL_S, GrpcCall, GrpcError, Status
 from proconsul.runtime.clients import client
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scheduler import FairSemaphore, checkpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.time_limit import wait_for_event
@@ -126,7 +127,7 @@ class SharedStreamState:
             self.metrics.gauge(
                 "consul.xds.server.streamsUnauthenticated", self.slots.unauthenticated
             )
-            await asyncio.sleep(INTERVAL_S / 2)
+            await next_poll(INTERVAL_S / 2)
 
 
 class XdsStream:

@@ -29,6 +29,7 @@ from proconsul.rpc.to_branch.link import BranchLink, Meter
 from proconsul.rpc.to_branch.requests import TokenTranslation
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.budget import ByteBudget
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import load
 from proconsul.telemetry.metrics import Metrics
@@ -445,7 +446,7 @@ class ConnectionPool:
         """Closes idle and broken connections. Ends when none is left."""
         loop = asyncio.get_running_loop()
         while self._connections or self._retired:
-            await asyncio.sleep(min(REAP_INTERVAL_S, self._idle_s / 2))
+            await next_poll(min(REAP_INTERVAL_S, self._idle_s / 2))
             now = loop.time()
             ended = [c for c in self._retired if c.spare]
             self._retired = {c: to for c, to in self._retired.items() if c not in ended}

@@ -16,6 +16,7 @@ from proconsul.gossip.core.serf import Member, MemberStatus, VivaldiCoordinate
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
+from proconsul.runtime.polling import next_poll
 from proconsul.server.catalog.held_coordinates import HeldCoordinates
 from proconsul.server.context import ServerContext
 from proconsul.server.peers.gossip import ServerGossip
@@ -105,7 +106,7 @@ class Coordinates:
         """Commits the collected updates every few seconds (`coordinate_update_period_s`)."""
         clock = asyncio.get_running_loop().time
         while True:
-            await asyncio.sleep(self._context.config.coordinate_update_period_s)
+            await next_poll(self._context.config.coordinate_update_period_s)
             if not self._context.is_leader:
                 self._held.clear()
             pending = [*self._held.take_due(clock()), *self._pending.values()]

@@ -5,12 +5,12 @@ forwards reads and the lookup of tokens. A server that merely has no leader is n
 to work while the quorum is lost.
 """
 
-import asyncio
 import logging
 from collections.abc import Callable
 
 from proconsul.raft.errors import Halted
 from proconsul.raft.node import RaftNode
+from proconsul.runtime.polling import next_poll
 from proconsul.util.refusal import Refusal
 
 log = logging.getLogger("proconsul.server")
@@ -62,7 +62,7 @@ class StallMonitor:
         """Calls `on_change` after each change of `reason` or `is_behind`, until Raft stops."""
         reported = "", False
         while True:
-            await asyncio.sleep(CHECK_S)
+            await next_poll(CHECK_S)
             try:
                 fault = self._check()
             except Halted:

@@ -31,6 +31,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.methods.operator import StateDigest, StateDigestRequest
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime import scheduler
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import APPLY_S, ServerContext
 from proconsul.server.health.readiness import Readiness
@@ -116,7 +117,7 @@ class ReplicaComparison:
         context = self._context
         while True:
             await context.integrity.refresh()
-            await asyncio.sleep(TICK_S)
+            await next_poll(TICK_S)
             try:
                 context.integrity.keep_differences(self._members())
                 if context.is_leader and self._is_due() and self._peers():

@@ -25,6 +25,7 @@ from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.acl.types import ACLRole, ACLToken
 from proconsul.raft.core.membership import has_vote, voters
 from proconsul.raft.node import RaftNode
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.raft_members import CHANGE_S
@@ -208,7 +209,7 @@ class QuorumGuard:
         """Returns the reason once this server has to leave. A voter reports it and avoids leading instead."""
         obstacle: Refusal | None = None
         while True:
-            await asyncio.sleep(CHECK_S)
+            await next_poll(CHECK_S)
             earlier, obstacle = obstacle, self._obstacle()
             if not obstacle or obstacle != earlier:
                 continue  # The log that is being replayed may delete the peering again.

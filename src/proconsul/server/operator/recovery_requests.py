@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -11,6 +12,7 @@ import msgspec
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import quorum_recovery as recovery
 from proconsul.runtime import atomic_file, regular_file
+from proconsul.runtime.polling import next_poll
 from proconsul.server.operator import peers_file
 from proconsul.server.standing.keeper import Standing
 from proconsul.server.standing.poll import ServerPoll
@@ -43,7 +45,10 @@ async def _serve(
     path = directory.parent / recovery.REQUEST_FILE
     await asyncio.to_thread(path.unlink, missing_ok=True)  # It may come from a restored disk.
     while True:
-        await asyncio.sleep(POLL_S)
+        await next_poll(POLL_S)
+        # The kernel caches that a name is absent, so this test needs no disk and no thread.
+        if not os.access(path, os.F_OK, follow_symlinks=False):
+            continue
         if (request := await asyncio.to_thread(_take, path)) is None:
             continue
         # This precedes the poll, so at least one of two concurrent recoveries sees the other.

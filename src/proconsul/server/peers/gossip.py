@@ -21,6 +21,7 @@ from proconsul.rpc.client.pings import PingTable
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.methods.operator import SelfDescription
 from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.server.context import ServerContext
@@ -178,7 +179,7 @@ class ServerGossip:
     async def look_for_peers(self, raft: RaftNode) -> None:
         """Asks the peers of Raft that seem absent, since gossip may conceal them, until cancelled."""
         while True:
-            await asyncio.sleep(PEERS_S)
+            await next_poll(PEERS_S)
             alive = {server.meta.id for server in self.verified_lan.servers() if server.is_alive}
             absent = [peer for peer in raft.configuration()[0].servers if peer.id not in alive]
             await run_concurrently("peers", map(self.verified_lan.responds, absent))

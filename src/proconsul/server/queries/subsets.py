@@ -25,6 +25,7 @@ from proconsul.domain.queries.gateways import conditions_of, subset_name
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import wait_s
 from proconsul.rpc.table import Call
+from proconsul.runtime.polling import poll_delay_s
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.wakeup import Signal
@@ -132,7 +133,7 @@ class SubsetRegistry:
             is_deposed = not (context.is_leader or request.allow_stale)
             if index != request.min_query_index or is_deposed or clock() >= deadline:
                 return q.GatewaySubsets(index=index, subsets=list(subsets.values()))
-            await self._changed.wait(min(LEADER_CHECK_S, deadline - clock()))
+            await self._changed.wait(min(poll_delay_s(LEADER_CHECK_S), deadline - clock()))
 
     def _note_reader(self, request: q.GatewaySubsetsRequest, now: float) -> None:
         registered = self._context.store.catalog.instance(request.node, request.gateway_id)

@@ -19,6 +19,7 @@ from proconsul.domain.diagnosis.replication_errors import diagnose_replication, 
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import ForeignPrimaryError
 from proconsul.runtime.backoff import RateLimiter, remote_backoff
+from proconsul.runtime.polling import poll_delay_s
 from proconsul.runtime.wakeup import Signal
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
@@ -269,12 +270,12 @@ class Replicator:
             if self._source.conditions() != self._conditions:
                 limit.reschedule(loop.time())
             elif self._source.token() == token:
-                timer = loop.call_later(TOKEN_POLL_S, poll)
+                timer = loop.call_later(poll_delay_s(TOKEN_POLL_S), poll)
             else:
                 self._log.info("the replication token changed, forcing a full sync")
                 limit.reschedule(loop.time())
 
-        timer = loop.call_later(TOKEN_POLL_S, poll)
+        timer = loop.call_later(poll_delay_s(TOKEN_POLL_S), poll)
         try:
             async with limit:
                 yield

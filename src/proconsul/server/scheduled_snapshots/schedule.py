@@ -21,6 +21,7 @@ from proconsul.domain.operator.scheduled_snapshots import (
 from proconsul.domain.system_metadata import Record
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.backoff import Backoff
+from proconsul.runtime.polling import poll_delay_s
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
 from proconsul.server.operator.snapshots import Snapshots
@@ -228,7 +229,7 @@ class ScheduledSnapshots:
                 due_in_s = 0.0
             wait_s = max(due_in_s, self._retry_at - clock())
             if wait_s > 0 or not schedule.enabled:
-                await self._changed.wait(min(wait_s, CHECK_S))
+                await self._changed.wait(min(wait_s, poll_delay_s(CHECK_S)))
             elif not has_rotated and await self._is_last_current(schedule):
                 self._state = replace(self._state, taken_s=self._now_s())
             elif not (result := await self._attempt(schedule)).file and schedule is self._schedule:

@@ -22,6 +22,7 @@ from proconsul.rpc.forward import Forwarding
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.clients import BusyError
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.time_limit import TimeLimit
 from proconsul.server.context import ServerContext
@@ -313,7 +314,7 @@ class Channels:
     async def expire(self) -> None:
         """Closes the channels that nobody polls, until it is cancelled."""
         while True:
-            await asyncio.sleep(IDLE_S)
+            await next_poll(IDLE_S)
             for name, channel in list(self._channels.items()):
                 if channel.idle_since + IDLE_S <= self._clock():
                     self._close(name)

@@ -4,8 +4,6 @@ Every server runs it, with or without a leader. It does not diagnose, and `diagn
 keeps the findings over time.
 """
 
-import asyncio
-
 from msgspec import field
 
 from proconsul.domain.base import GoStruct
@@ -13,6 +11,7 @@ from proconsul.domain.federation import history as h
 from proconsul.federation.status.coverage import EVERYWHERE, neighbours
 from proconsul.federation.status.history.files import HistoryFile
 from proconsul.federation.transport.links import LinkMonitor
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
@@ -97,7 +96,7 @@ class Recorder:
                     self._saved_links = dict(self._links)
                     self._file.is_outdated = True
                 await self._file.save(Saved(self.last_seen))
-                await asyncio.sleep(SAMPLE_S)
+                await next_poll(SAMPLE_S)
 
     async def _load(self) -> None:
         saved = await self._file.load() or Saved()

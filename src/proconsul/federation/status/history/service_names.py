@@ -28,6 +28,7 @@ from proconsul.federation.status.history.recorder import Recorder
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Call
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.routes import ServerRoutes
@@ -119,7 +120,7 @@ class ServiceNames:
         """Loads the file, and keeps the lists current until it is cancelled."""
         self.lists = (await self._file.load() or {}) | self.lists
         for number in itertools.count():
-            await asyncio.sleep(EXCHANGE_S)
+            await next_poll(EXCHANGE_S)
             if not self._routes.heard_from_leader():
                 continue
             names = [] if self._context.is_branch else self._recorder.datacenters()
