@@ -3,13 +3,16 @@
 All functions raise `OSError` if the system does not offer this.
 """
 
+import asyncio
 import os
 import socket
 import struct
-from collections.abc import Collection, Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from ipaddress import ip_address, ip_network
 
 from proconsul.runtime import portable
+from proconsul.util.address import is_ip
 
 _ROUTE = 0
 _SOCK_DIAG = 4
@@ -19,7 +22,11 @@ _GET_LINK = 18
 _DIAG_BY_FAMILY = 20
 _GET_ADDRESS = 22
 _GET_ROUTE = 26
+_REQUEST = 0x1
 _DUMP_REQUEST = 0x301
+_CHANGE_GROUPS = 0x551
+"""RTMGRP_LINK, and the groups for the addresses and the routes of IPv4 and IPv6."""
+_LOOPBACK_INDEX = 1
 _IFLA_MASTER = 10
 _IFLA_LINKINFO = 18
 _IFLA_INFO_KIND = 1
@@ -29,6 +36,8 @@ _RTA_GATEWAY = 5
 _TYPE_MASK = 0x3FFF
 _TCP_LISTEN = 10
 _CONNECTED_STATES = 0xFFF & ~(1 << _TCP_LISTEN)
+_LISTENER_ID = struct.Struct("=2s2x16s16xIii")
+"""An `inet_diag_sockid` without a peer: the port, the address, the interface, and the cookie."""
 _OWNER = struct.Struct("=64xII")
 """The user and the inode at the end of `inet_diag_msg`."""
 _HEADER = struct.Struct("=IHHII")
@@ -40,22 +49,55 @@ _INDEX = slice(4, 8)
 """Where `ifinfomsg` and `ifaddrmsg` have the index of the interface."""
 
 
-def listening_ports(hosts: Collection[str]) -> set[int]:
-    """Returns the TCP ports with a listener at one of these IP addresses, or at all addresses.
+class ListenerLookup:
+    """Finds TCP listeners as a connection would. Call `close` at the end.
 
-    Unlike /proc/net/tcp, this visits no connections.
+    A list of all listeners costs four times as much as one lookup, even on an idle machine.
     """
-    wanted = {*hosts, "0.0.0.0", "::"}
-    return {
-        int.from_bytes(message[4:6])
-        for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16))
-        for message in _dump(
-            _SOCK_DIAG,
-            _DIAG_BY_FAMILY,
-            struct.pack("=BB2xI48x", family, socket.IPPROTO_TCP, 1 << _TCP_LISTEN),
-        )
-        if socket.inet_ntop(family, message[8 : 8 + size]).removeprefix("::ffff:") in wanted
-    }
+
+    def __init__(self, hosts: Iterable[str]) -> None:
+        """`hosts` are IP addresses of this machine. Anything else is ignored."""
+        # Without the kernel's module, a lookup fails as if nothing listened. Only a dump reports that.
+        _ = list(_dump(_SOCK_DIAG, _DIAG_BY_FAMILY, _diag_request(socket.AF_INET, 0, bytes(48))))
+        self._addresses = [ip_address(host).packed for host in hosts if is_ip(host)]
+        self._kernel = portable.open_netlink(_SOCK_DIAG)
+        self._kernel.setblocking(False)  # The kernel responds during `send`.
+
+    def listens(self, port: int) -> bool:
+        """Returns True if the port has a listener at one of the hosts, or at all addresses."""
+        for address in self._addresses:
+            family = socket.AF_INET if len(address) == 4 else socket.AF_INET6
+            socket_id = _LISTENER_ID.pack(port.to_bytes(2), address, _LOOPBACK_INDEX, -1, -1)
+            request = _diag_request(family, 1 << _TCP_LISTEN, socket_id)
+            self._kernel.send(_message(_DIAG_BY_FAMILY, _REQUEST, request))
+            if _HEADER.unpack(self._kernel.recv(_HEADER.size))[1] == _DIAG_BY_FAMILY:
+                return True
+        return False
+
+    def close(self) -> None:
+        """Closes the socket."""
+        self._kernel.close()
+
+
+@contextmanager
+def network_changes() -> Iterator[asyncio.Event]:
+    """Yields an event that is set whenever an interface, an address or a route changes."""
+    loop = asyncio.get_running_loop()
+    changed = asyncio.Event()
+
+    def notice() -> None:
+        changed.set()
+        with suppress(OSError):  # The buffer has overflowed.
+            kernel.recv(1)
+
+    with portable.open_netlink(_ROUTE) as kernel:
+        kernel.setblocking(False)
+        kernel.bind((0, _CHANGE_GROUPS))
+        loop.add_reader(kernel.fileno(), notice)
+        try:
+            yield changed
+        finally:
+            loop.remove_reader(kernel.fileno())
 
 
 def connecting_users(source: tuple[str, int], port: int) -> set[int]:
@@ -66,7 +108,7 @@ def connecting_users(source: tuple[str, int], port: int) -> set[int]:
     ports = struct.pack("!HH44x", source[1], port)
     users = set()
     for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
-        request = struct.pack("=BB2xI", family, socket.IPPROTO_TCP, _CONNECTED_STATES) + ports
+        request = _diag_request(family, _CONNECTED_STATES, ports)
         for message in _dump(_SOCK_DIAG, _DIAG_BY_FAMILY, request):
             host = socket.inet_ntop(family, message[8 : 8 + size]).removeprefix("::ffff:")
             user, inode = _OWNER.unpack_from(message)
@@ -102,12 +144,20 @@ def container_networks() -> frozenset[str]:
     return frozenset(networks)
 
 
+def _diag_request(family: int, states: int, socket_id: bytes) -> bytes:
+    """Returns an `inet_diag_req_v2` for TCP."""
+    return struct.pack("=BB2xI", family, socket.IPPROTO_TCP, states) + socket_id
+
+
+def _message(message_type: int, flags: int, body: bytes) -> bytes:
+    return _HEADER.pack(_HEADER.size + len(body), message_type, flags, 0, 0) + body
+
+
 def _dump(protocol: int, request_type: int, request: bytes) -> Iterator[bytes]:
     """Yields the body of each message in the kernel's response."""
     with portable.open_netlink(protocol) as kernel:
         kernel.settimeout(1)
-        header = _HEADER.pack(_HEADER.size + len(request), request_type, _DUMP_REQUEST, 0, 0)
-        kernel.send(header + request)
+        kernel.send(_message(request_type, _DUMP_REQUEST, request))
         data = b""
         while data := data or kernel.recv(1 << 16):
             length, message_type, *_ = _HEADER.unpack_from(data)

@@ -41,7 +41,6 @@ OF_THE_RECORD = (
 """These are pruned after days, except for a few rows of each site (`test_membership_pruning.py`)."""
 REMEMBERED = (
     "SerfRoster.", "Member.tags", "_State", "_Intent",  # A member that has left stays for a day.
-    "HostMonitor._watched",  # There is one number for each port that an application has used.
     "GatewayLocator._last_registered",  # These are the last addresses of a site, for explanations.
     "LogDeduplicator.", "_Repetition",  # It has a limit of its own.
 )  # fmt: skip

@@ -258,7 +258,7 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     )
     for module in ("agent.devices.keeper", "cli.machine.external_flags"):
         patch.setattr(f"proconsul.{module}.is_broadcast", lambda _: False)
-    patch.setattr("proconsul.net.netlink._dump", no_netlink)
+    patch.setattr("proconsul.runtime.portable.open_netlink", no_netlink)
     _replace(patch, socket.socket, "bind", bind)
     for name in ("connect", "connect_ex", "listen", "sendto"):
         _replace(patch, socket.socket, name, refuse)

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import socket
+from contextlib import closing
 from copy import replace
 
 import pytest
@@ -30,17 +31,20 @@ async def waits_for_handshake(seen: list[ResourceSet]) -> bool:
 def test_the_name_of_an_upstream_does_not_hide_a_stopped_application() -> None:
     with socket.create_server(("127.0.0.1", 0)) as application:
         port = application.getsockname()[1]
-        with socket.create_server(("127.128.0.1", port)):
-            assert port in netlink.listening_ports(["127.0.0.1"])
+        with (
+            socket.create_server(("127.128.0.1", port)),
+            closing(netlink.ListenerLookup(["127.0.0.1"])) as lookup,
+        ):
+            assert lookup.listens(port)
             application.close()
-            assert port not in netlink.listening_ports(["127.0.0.1"])
+            assert not lookup.listens(port)
 
 
 async def test_only_a_port_that_has_lost_its_listener_is_dialled_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     listening = set[int]()
-    monkeypatch.setattr(netlink, "listening_ports", lambda _hosts: listening.copy())
+    monkeypatch.setattr(netlink.ListenerLookup, "listens", lambda _, port: port in listening)
     async with TaskScope("proxies") as scope:
         seen = Agent(scope, replace(ENVIRONMENT, host=HostMonitor())).serve(caller())
         assert await waits_for_handshake(seen)  # the application may be in a container
