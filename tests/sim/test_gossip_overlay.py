@@ -26,6 +26,7 @@ def settled_pool(net: SimNet, spokes: int, size: int = SIZE) -> list[SimHost]:
     for host in hosts:
         host.machine._membership.merge(rows, net.now)
         host.machine._membership.broadcasts.prune(0)
+        net.pump(host)
     return hosts
 
 

@@ -13,6 +13,7 @@ from proconsul.gossip.core.serf import MemberEventKind as Kind
 from proconsul.gossip.relay import EventRelay, PoolEvent
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import SLICE_S, running_scheduler
+from proconsul.util.address import host_port
 from proconsul.wire import serf as wire
 from proconsul.wire.memberlist_packet import make_compound
 from proconsul.wire.memberlist_stream import encode_push_pull
@@ -102,6 +103,7 @@ async def test_gossip_goes_on_after_an_error_in_a_timer(
 ) -> None:
     async with gossip_world() as world:
         pool = await world.pool("a")
+        await pool.join([host_port((await world.pool("b")).local().address)])
         calls: list[float] = []
 
         def failing(now: float) -> None:
@@ -117,7 +119,9 @@ async def test_gossip_rests_after_a_long_timer_although_the_next_one_is_due(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with gossip_world() as world:
-        serf = (await world.pool("a"))._machine()
+        pool = await world.pool("a")
+        await pool.join([host_port((await world.pool("b")).local().address)])
+        serf = pool._machine()
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualTimeLoop)
         spans: list[tuple[float, float]] = []

@@ -154,6 +154,7 @@ def test_a_member_that_left_is_forgotten_once_the_dead_are_not_gossiped_to_any_m
     assert machine.nodes["x"].gone
     now = 102.0
     while now < 140.0:
+        machine.take_outputs()
         now = max(now, machine.get_timer() or now)
         machine.handle_timer(now)
     assert "x" not in machine.nodes

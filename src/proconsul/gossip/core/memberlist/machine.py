@@ -84,6 +84,8 @@ class Memberlist:
         self._outputs: list[MemberlistOutput] = []
         self._timers = TimerHeap()
         self._now = 0.0
+        self._probe_at: float | None = None
+        """The earliest time for the next probe; None while a timer for it is set."""
         self._gossip_at: float | None = None
         """The earliest time for the next round of gossip; None while a timer for it is set."""
         self._rumour_at = 0.0
@@ -171,7 +173,7 @@ class Memberlist:
         config = self.config
         draw = self._rng.random
         if config.probe_interval_s > 0:
-            self._timers.add(now + draw() * config.probe_interval_s, self._tick_probe)
+            self._probe_at = now + draw() * config.probe_interval_s
         if config.gossip_interval_s > 0 and config.gossip_nodes > 0:
             self._gossip_at = now + draw() * config.gossip_interval_s
         if config.push_pull_interval_s > 0:
@@ -312,6 +314,7 @@ class Memberlist:
 
     def take_outputs(self) -> list[MemberlistOutput]:
         """Returns the outputs in the order to execute them, and clears the list."""
+        self._plan_probe()
         self._plan_gossip()
         outputs, self._outputs = self._outputs, []
         return outputs
@@ -351,8 +354,18 @@ class Memberlist:
         )
         return tuple(handlers)
 
+    def _plan_probe(self) -> None:
+        """Plans a probe only while another node is known, even a dead one: probes also forget those."""
+        if self._probe_at is not None and len(self._membership.nodes) > 1:
+            self._plan(self._tick_probe, self._probe_at, self.config.probe_interval_s)
+            self._probe_at = None
+
+    def _plan(self, tick: Callable[[float], None], at: float, interval_s: float) -> None:
+        """Sets a timer for `at`. If that has passed, it skips whole intervals, and so keeps its phase."""
+        self._timers.add(max(at, self._now + (at - self._now) % interval_s), tick)
+
     def _tick_probe(self, now: float) -> None:
-        self._timers.add(now + self.config.probe_interval_s, self._tick_probe)
+        self._probe_at = now + self.config.probe_interval_s
         ticks = round((now - self._prober.probed_at) / self.config.probe_interval_s)
         if ticks >= CALM_PROBE_TICKS or not self._is_calm(now):
             self._prober.tick(now)
@@ -368,8 +381,7 @@ class Memberlist:
         if at is None or not (membership.broadcasts or self._delegate.has_broadcasts()):
             return
         if len(membership.nodes) > 1:
-            interval_s = self.config.gossip_interval_s
-            self._timers.add(max(at, self._now + (at - self._now) % interval_s), self._tick_gossip)
+            self._plan(self._tick_gossip, at, self.config.gossip_interval_s)
             self._gossip_at = None
 
     def _tick_gossip(self, now: float) -> None:

@@ -397,6 +397,21 @@ def test_indirect_ping_is_relayed(answered: bool) -> None:
     assert machine.get_timer() is None
 
 
+def test_a_lone_node_has_no_timer_for_probes_and_probes_a_new_member_within_an_interval() -> None:
+    config = replace(lan_config("me", ("10.0.0.1", 7946)), push_pull_interval_s=0)
+    machine = Memberlist(config, RecordingDelegate(b"", b""), random.Random(1))
+    machine.start(100.0)
+    machine.take_outputs()
+    assert machine.get_timer() is None
+    machine.handle_packet(_alive(1, "other"), _SOURCE, 500.0)
+    packets = _packets(machine)
+    while (now := machine.get_timer() or 0.0) <= 500.0 + config.probe_interval_s:
+        machine.handle_timer(now)
+        packets += _packets(machine)
+    kinds = [kind for packet in packets for kind, _ in unwrap_packet(packet.data)]
+    assert kinds.count(ml.MessageKind.PING) == 1
+
+
 def test_names_are_required_for_joins_too() -> None:
     machine, _ = _alone(require_node_names=True)
     sid = machine.join("", ("10.0.0.9", 7946), 101.0)
