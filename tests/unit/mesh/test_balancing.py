@@ -18,6 +18,7 @@ from proconsul.mesh.dataplane.balancing import (
     Balancer,
 )
 from proconsul.mesh.envoy.errors import ProxyShedError
+from proconsul.runtime.scope import TaskScope
 from tests.support.endpoint_support import ServerInMemory, registration
 
 
@@ -51,6 +52,24 @@ class Server:
             self._now += 1.001
             self._balancer._balance(self._now)
         return self.shed
+
+
+@pytest.mark.virtual_time
+async def test_the_servers_are_followed_each_second_once_a_dataplane_has_come() -> None:
+    ready: list[Any] = []
+    balancer = Balancer(ServerInMemory(), ready.copy)
+    async with TaskScope("test") as scope:
+        scope.spawn("balancer", balancer.run())
+        await asyncio.sleep(0.1)
+        ready.append(SimpleNamespace(id="a", offers_reads=False))
+        await asyncio.sleep(2)
+        assert not balancer.servers
+        balancer.note_use()
+        assert len(balancer.servers) == 1
+        await asyncio.sleep(0.1)
+        ready.clear()
+        await asyncio.sleep(1)
+        assert not balancer.servers
 
 
 async def test_a_server_gradually_sheds_what_exceeds_its_share_by_a_tenth() -> None:

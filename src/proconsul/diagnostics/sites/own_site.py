@@ -38,6 +38,7 @@ from proconsul.federation.status.documents import disk_of
 from proconsul.federation.status.faults import clock_skew
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc import methods
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scope import gather_in_order, run_concurrently
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.telemetry.metrics import Metrics
@@ -82,6 +83,8 @@ class OwnSite:
         self._services = SingleFlight.of_task("site-services", self._summarise, context.spawn, 0.0)
         self._budget = TokenBucket(FOLLOWED_MS_PER_S, FOLLOWED_BURST_MS)
         self._summary = SiteSummary(context)
+        self._summarised: object = None
+        """The inputs with which the last complete summary began."""
         self._health = SingleFlight.of_task("site-health", self._inspect, context.spawn, 0.0)
         self._inspected_leader: object = None
         self._sends_alerts: dict[str, bool] = {}
@@ -107,11 +110,16 @@ class OwnSite:
         """Returns the report once its index differs from the request's, or else after `WAIT_S` seconds."""
         asked_at = self._clock()
         deadline = asked_at + WAIT_S
+        known = None
         while True:
-            report = await self._current(request, asked_at)
+            limits = BRANCH_LIMITS if self._context.is_branch else MEMBER_LIMITS
+            whole = await self._current(request, asked_at)
+            if (whole, limits) != known:
+                known = whole, limits
+                report = whole.bounded(limits, self._context.datacenter).indexed()
             if report.index != request.min_query_index or self._clock() >= deadline:
                 return report
-            await asyncio.sleep(LOOK_S)
+            await next_poll(LOOK_S)
 
     async def _current(self, request: SiteReportRequest, asked_at: float) -> SiteReport:
         context = self._context
@@ -119,7 +127,7 @@ class OwnSite:
         findings = (*self._clock_skew(request, asked_at), *findings)
         leader = self._parts.routes.leader()
         services = await self._current_services(request)
-        report = replace(
+        return replace(
             services,
             weakened=services.weakened or (),
             findings=tuple(row for row in findings if not self._is_of_other_site(row)),
@@ -127,8 +135,6 @@ class OwnSite:
             default_allow=context.config.acl.allows_by_default,
             leader=leader.node if leader else "",
         )
-        limits = BRANCH_LIMITS if context.is_branch else MEMBER_LIMITS
-        return report.bounded(limits, context.datacenter).indexed()
 
     def _clock_skew(self, request: SiteReportRequest, asked_at: float) -> Iterator[FindingRow]:
         """If all clocks of a site are wrong, only the comparison with its follower shows that."""
@@ -164,16 +170,24 @@ class OwnSite:
 
     async def _current_services(self, request: SiteReportRequest) -> SiteReport:
         """A server without a leader may have an old or empty catalog, so nothing counts as missing there."""
-        if not request.min_query_index or self._budget.take(self._clock(), 0):
+        may_summarise = not request.min_query_index or self._budget.take(self._clock(), 0)
+        if may_summarise and self._summary_inputs() != self._summarised:
             await self._services
         if self._parts.routes.heard_from_leader():
             return self._summary.report
         return replace(self._summary.report, serving=None)
 
+    def _summary_inputs(self) -> tuple[object, set[str]]:
+        context = self._context
+        state = context.store.version, context.membership.roles
+        return state, {*self._parts.network.router.datacenters()}
+
     async def _summarise(self) -> None:
         """Updates the summary of the services, and accounts for its cost."""
         started = self._clock()
-        await self._summary.refresh({*self._parts.network.router.datacenters()})
+        state, datacenters = self._summary_inputs()
+        await self._summary.refresh(datacenters)
+        self._summarised = state, datacenters
         spent_s = self._clock() - started
         self._budget.overdraw(self._clock(), round(spent_s * 1000))
         pause_s = spent_s / CPU_SHARE_MAX

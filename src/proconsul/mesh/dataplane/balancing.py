@@ -19,10 +19,14 @@ from typing import NamedTuple
 
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.mesh.envoy.errors import ProxyShedError
+from proconsul.runtime.polling import next_poll, poll_delay_s
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
 
 INTERVAL_S = 1.0
+UNUSED_INTERVAL_S = 5.0
+"""Until the first dataplane comes, which on most servers is never, only a gauge needs the rounds."""
 MARGIN = Fraction(11, 10)
 SHED_MAX = 10
 """The most streams that are shed in one interval. Another server has to compute each of them."""
@@ -56,6 +60,7 @@ class Balancer:
         self._streams: dict[Shed, _Stream] = {}
         self._shed_at: dict[Hashable, float] = {}
         self._last_contact = self._clock()
+        self._is_used = asyncio.Event()
         self.servers = ready_servers()
         self.servers_changed = Signal()
 
@@ -69,6 +74,7 @@ class Balancer:
     @contextmanager
     def serving(self, proxy: Hashable, shed: Shed) -> Iterator[None]:
         """Counts an authorized stream. `shed(reason)` must end it, and is called at most once."""
+        self.note_use()
         self._streams[shed] = _Stream(proxy, self._clock())
         try:
             yield
@@ -79,7 +85,16 @@ class Balancer:
         """Follows the servers and sheds streams, until it is cancelled."""
         while True:
             self._balance(self._clock())
-            await asyncio.sleep(INTERVAL_S)
+            if self._is_used.is_set():
+                await next_poll(INTERVAL_S)
+            else:
+                await wait_for_event(self._is_used, poll_delay_s(UNUSED_INTERVAL_S))
+
+    def note_use(self) -> None:
+        """Keeps `servers` current from now on."""
+        if not self._is_used.is_set():
+            self._is_used.set()
+            self._follow_servers(self._clock())
 
     def _follows_leader(self) -> bool:
         return self._context.contact()[0] and not self._context.stall.is_behind

@@ -119,6 +119,7 @@ class PublicServices:
         self, call: GrpcCall, request: pb.ServersRequest
     ) -> AsyncGenerator[list[bytes]]:
         def current() -> Message:
+            self._balancer.note_use()
             response = pb.ServersResponse()
             for server in self._balancer.servers:
                 node = self._context.store.catalog.node_row(server.node) if request.wan else None

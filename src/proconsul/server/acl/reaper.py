@@ -4,7 +4,6 @@ A token whose expiry may be due to a wrong clock is rewritten unchanged instead.
 all caches, streams and replicas check it again.
 """
 
-import asyncio
 import itertools
 import logging
 import sys
@@ -13,6 +12,8 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import encode
 from proconsul.domain.log.messages import MessageType
+from proconsul.rpc.blocking import next_change
+from proconsul.runtime.polling import next_poll, poll_delay_s
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.batches import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.system import AclSystem
@@ -27,6 +28,8 @@ log = logging.getLogger("proconsul.server")
 ROUND_S = 1.0
 ROUNDS_PER_REVIEW = 30
 """The tokens that were kept are evaluated again only this rarely, because they may be many."""
+CLOCK_S = 30.0
+"""An idle reaper still reads the clock this often, so that it knows the age of a jump."""
 
 
 class TokenReaper:
@@ -37,6 +40,13 @@ class TokenReaper:
         self._clock = ExpiryClock(system.context.unix_ns)
         self._kept: set[str] = set()
         """The accessors of the tokens that had expired in the last round."""
+
+    def is_idle(self) -> bool:
+        """Returns True if no round has work until a token changes."""
+        rows = self._system.rows
+        return not self._kept and not any(
+            rows.expired_tokens(local=local, now_ns=sys.maxsize, limit=1) for local in (True, False)
+        )
 
     async def reap(self, *, reviews_kept: bool) -> None:
         """Runs one round. Raises Raft's errors."""
@@ -80,10 +90,12 @@ class TokenReaper:
 
 
 async def reap_forever(system: AclSystem) -> None:
-    """Runs a round every `ROUND_S`."""
+    """Runs a round every `ROUND_S` while any token has an expiry, and otherwise after each change."""
     reaper = TokenReaper(system)
     for number in itertools.count():
-        await asyncio.sleep(ROUND_S)
+        if reaper.is_idle():
+            await next_change([system.context.store.acl.changes()], poll_delay_s(CLOCK_S))
+        await next_poll(ROUND_S)
         try:
             await reaper.reap(reviews_kept=number % ROUNDS_PER_REVIEW == 0)
         except (ProconsulError, TimeoutError) as error:

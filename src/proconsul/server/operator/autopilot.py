@@ -22,6 +22,7 @@ from proconsul.raft.core.replication import SILENCE_S, next_heartbeats
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.methods.operator import RaftStats
+from proconsul.runtime.polling import next_poll
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
@@ -96,20 +97,31 @@ class Autopilot:
                         await self.prune(config)
                 except (ProconsulError, TimeoutError) as error:
                     log.warning("autopilot: %s", error)
+            rests_until = started + ROUND_S / 2  # Each interval of the metrics needs the gauges.
+            while self._is_alone() and self.health.healthy and clock() < rests_until:
+                await next_poll(HEALTH_S / 2)
             heartbeats_at = next_heartbeats(max(started + HEALTH_S - SILENCE_S, clock()))
             await asyncio.sleep(heartbeats_at + AFTER_HEARTBEATS_S - clock())
+
+    def _is_alone(self) -> bool:
+        """A single server has nobody to promote, so it checks itself only for the metrics or on request."""
+        return len(self._raft.configuration()[0].servers) == 1
 
     # -- health
 
     async def observe(self) -> None:
         """Keeps the health and its metrics current while this server does not lead, until cancelled."""
         while True:
-            await asyncio.sleep(ROUND_S)
-            await self.current_health()
+            await next_poll(ROUND_S)
+            if not self._context.is_leader:
+                await self.current_health()
 
     async def current_health(self) -> ap.OperatorHealthReply:
-        """Returns `health`. A follower first checks it again, unless it has just done so."""
-        if not self._context.is_leader:
+        """Returns `health`. A single server checks it first, and so does a follower unless it is recent."""
+        if self._context.is_leader:
+            if self._is_alone() and (config := self._context.store.autopilot().value):
+                await self.look(config)
+        else:
             async with self._observing:
                 config = self._context.store.autopilot().value
                 now = asyncio.get_running_loop().time()
