@@ -60,9 +60,10 @@ class _Cluster:
     def introduce_all(self) -> None:
         """Everyone knows everyone, and has no rumour left to tell: a cluster long after its joins."""
         rows = [row for machine in self.machines for row in machine._membership.rows()]
-        for machine in self.machines:
+        for host, machine in zip(self.hosts, self.machines, strict=True):
             machine._membership.merge(rows, self.net.now)
             machine._membership.broadcasts.prune(0)
+            self.net.pump(host)
 
     def whole(self) -> bool:
         """Everyone holds everyone for alive."""

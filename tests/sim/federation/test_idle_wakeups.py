@@ -2,16 +2,15 @@
 
 import pytest
 
-from proconsul.runtime import polling
+from proconsul.server.health import stall
 from proconsul.server.operator import autopilot
-from proconsul.state.table import TOKENS
 from proconsul.telemetry.metrics import INTERVAL_S
 from tests.sim.federation.layouts import one_server, only_primary, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
 from tests.support.simulation.wakeups import count_wakeups
 
-WAKEUPS_MAX = 360
+WAKEUPS_MAX = 330
 """In a minute. Polls share at most 240, at which a real agent also looks for stopped ports."""
 TIMERS_MAX = 1450
 HEALTH = "/v1/operator/autopilot/health"
@@ -35,10 +34,10 @@ def test_the_agent_of_an_idle_branch_rarely_wakes_up(
     assert alone.total() <= WAKEUPS_MAX, f"use an event or `next_poll`: {alone.most_common(8)}"
     assert timers.total() <= TIMERS_MAX, f"wait for an event: {timers.most_common(8)}"
 
-    monkeypatch.setattr(polling, "GRID_S", 0.0137)  # Polls now drift apart.
+    monkeypatch.setattr(stall, "CHECK_S", 0.23)  # It is too short to be shared.
     alone = count_wakeups(federation["t1"], 60).alone
     assert alone.total() > WAKEUPS_MAX
-    assert any("Replicator" in name for name in alone)
+    assert alone.most_common(1)[0][0] == "server.health.stall.StallMonitor.run"
 
 
 @pytest.mark.ci
@@ -48,11 +47,11 @@ def test_a_resting_reaper_deletes_a_new_token_when_it_expires(federation: Federa
     federation.sleep(60)  # A new leader deletes nothing for the token's lifetime.
     assert count_wakeups(s1, 30).timers["server.acl.reaper.reap_forever"] <= 2
     token = s1.put("/v1/acl/token", {"ExpirationTTL": "60s"})
-    tables = s1.agent.core.server.store.tables
+    rows = s1.agent.core.server.store.acl
     federation.sleep(59)
-    assert token["AccessorID"] in TOKENS.rows(tables)
+    assert rows.token_by_secret(token["SecretID"]).value
     federation.sleep(2.1)
-    assert token["AccessorID"] not in TOKENS.rows(tables)
+    assert not rows.token_by_secret(token["SecretID"]).value
 
 
 @pytest.mark.ci
