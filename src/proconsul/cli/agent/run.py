@@ -11,6 +11,7 @@ from proconsul.config.agent_flags import agent_flags
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.config.load import load_config
 from proconsul.runtime import systemd
+from proconsul.runtime.lean_modules import without_annotations
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.errors import ConfigError
@@ -28,6 +29,11 @@ def run(parsed: Parsed) -> int:
     $ proconsul agent -dev
     $ proconsul agent -config-dir /etc/consul.d
     """
+    with without_annotations("proconsul", "cryptography", "h2"):
+        return _run(parsed)
+
+
+def _run(parsed: Parsed) -> int:
     fallback = None
     try:
         fallback = find_fallback(parsed.argv)
