@@ -5,8 +5,8 @@ gateways through, and arrives even if no server runs. It is not authenticated, s
 addresses, and only diagnoses and relays depend on it. Consul's gateways close the connection instead.
 """
 
-import hashlib
 from enum import StrEnum
+lazy import hashlib
 
 BANNER_NODE = "proconsul-gateway-banner"
 """Takes the place of the node in `<node>.server.<datacenter>.<domain>`."""

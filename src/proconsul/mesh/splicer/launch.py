@@ -26,8 +26,10 @@ START_TIMEOUT_S = 60.0
 PARENT_BYTES_MAX = 47
 """The path of a Unix socket has at most 107 bytes."""
 _PREFIX = "proconsul-splicer-"
+_UNUSED_MODULES = ("ssl", "bz2", "lzma", "zlib", "compression")
+"""`asyncio` and `shutil` import these only if they exist, and `None` in `sys.modules` hides a module."""
 _PROGRAM = (
-    "import sys; sys.path.append(sys.argv[1]);"
+    f"import sys; sys.path.append(sys.argv[1]); sys.modules.update(dict.fromkeys({_UNUSED_MODULES}));"
     " from proconsul.mesh.splicer.main import main; main(sys.argv[2])"
 )
 

@@ -373,6 +373,17 @@ def test_only_the_directory_of_a_killed_splicer_is_removed() -> None:
         assert sorted(os.listdir(parent)) == names[:-1]
 
 
+@pytest.mark.ci
+def test_a_splicer_maps_no_libraries_for_tls_or_compression() -> None:
+    splicer = launch.spawn_splicer()
+    with splicer.lifeline:
+        mapped = Path(f"/proc/{splicer.pid}/maps").read_text()
+    assert os.waitpid(splicer.pid, 0)[1] == 0
+    assert not os.path.exists(splicer.directory)
+    assert "libc" in mapped
+    assert [name for name in ("_ssl", "_hashlib", "_lzma", "_zstd") if name in mapped] == []
+
+
 def test_a_plan_of_a_later_release_is_understood() -> None:
     plan = SplicerPlan.decode(b'[[["shop", "/a", "127.0.0.2", "", 0, "new"]], [], [], "new"]')
     assert plan == SplicerPlan((SiteGateway("shop", "/a", "127.0.0.2"),))
