@@ -21,7 +21,6 @@ import uvloop
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.call_limit import CallLimit
-from proconsul.agent.client import ClientCore
 from proconsul.agent.copy_guard import CopyGuard, FencedError
 from proconsul.agent.core import AgentCore
 from proconsul.agent.tokens import AgentTokens
@@ -45,7 +44,6 @@ from proconsul.config.definitions import malformed_addresses
 from proconsul.config.reload import reloadable
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.config.tls import tls_config
-from proconsul.enrolment.auto_encrypt import AutoEncrypt
 from proconsul.runtime import memory, systemd
 from proconsul.runtime.open_files import AGENT_FILES, allow_open_files
 from proconsul.runtime.scope import TaskScope
@@ -55,6 +53,7 @@ from proconsul.telemetry.host_metrics import HostMetrics
 from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.runtime_metrics import RuntimeMetrics
 from proconsul.util.errors import ConfigError, ProconsulError
+lazy from proconsul.agent.client import ClientCore
 lazy from proconsul.agent.devices.keeper import DeviceKeeper
 lazy from proconsul.app import auto_encrypt, last_seen
 lazy from proconsul.app.agent_ca import (
@@ -75,6 +74,7 @@ lazy from proconsul.app.server_core import ServerCore
 lazy from proconsul.audit.calls import RpcAudit
 lazy from proconsul.cluster.unfinished_migration import check_directory
 lazy from proconsul.enrolment.agent_ca.client import CertificateRenewer
+lazy from proconsul.enrolment.auto_encrypt import AutoEncrypt
 lazy from proconsul.enrolment.declarations.reporter import DeclarationReporter
 lazy from proconsul.enrolment.token_recovery.keeper import TokenKeeper
 

@@ -1,7 +1,7 @@
 """Serves `ports.grpc` and `ports.grpc_tls`: xDS on every agent, and the public services on servers.
 
 HTTP/2 and protobuf are loaded for the first connection. Envoy's types take tens of MB, so they are loaded
-only for the first proxy.
+only for the first proxy, and the public services for their first call.
 """
 
 import asyncio
@@ -103,8 +103,6 @@ class GrpcInterface:
 
     async def _serve(self, stream: PushStream) -> None:
         await load("proconsul.rpc.grpc.public")
-        if serves_dataplanes(self._config):
-            await load("proconsul.mesh.dataplane.services")
         await self._public.serve(stream)
 
     async def _serve_xds(self, call: GrpcCall) -> None:
@@ -149,17 +147,27 @@ class GrpcInterface:
     @cached_property
     def _public(self) -> PublicServer:
         methods = [GrpcMethod(DELTA_ADS, self._serve_xds)]
-        if serves_dataplanes(self._config) and self._dns is not None:
-            server = self._server
-            calls = PublicCalls(
-                server.context,
-                routes=server.routes,
-                tokens=server.acl,
-                rpc=self._agent.core.rpc,
-                audit=self._audit,
-            )
-            methods += PublicServices(calls, self._balancer, self._dns.resolve).methods()
-        return PublicServer(methods, self._config.performance)
+        return PublicServer(methods, self._config.performance, self._load_services)
+
+    async def _load_services(self) -> list[GrpcMethod]:
+        if not serves_dataplanes(self._config):
+            return []
+        await load("proconsul.mesh.dataplane.services")
+        return self._services
+
+    @cached_property
+    def _services(self) -> list[GrpcMethod]:
+        if self._dns is None:
+            return []
+        server = self._server
+        calls = PublicCalls(
+            server.context,
+            routes=server.routes,
+            tokens=server.acl,
+            rpc=self._agent.core.rpc,
+            audit=self._audit,
+        )
+        return PublicServices(calls, self._balancer, self._dns.resolve).methods()
 
 
 async def _listen_with_tls(ports: GrpcPorts, config: AgentConfig, secure: SecurePorts) -> None:

@@ -11,12 +11,12 @@ from proconsul.agent.certificates import AGENT_METRIC, Use
 from proconsul.config.tls import curve_names, openssl_ciphers
 from proconsul.domain.diagnosis.held_certificates import LISTENER
 from proconsul.domain.mesh.ca.stream_names import is_server_name
-from proconsul.enrolment.auto_encrypt import AutoEncrypt
 from proconsul.net import trust
 from proconsul.net.http.tls_listener import ALPN
 from proconsul.net.tls_config import VERSIONS, AutoTls
 from proconsul.settings.tls import Tls
 from proconsul.util.errors import ConfigError
+lazy from proconsul.enrolment.auto_encrypt import AutoEncrypt
 
 log = logging.getLogger("proconsul.agent")
 

@@ -16,7 +16,7 @@ incarnation, to which its old machines do not belong. Before these rules, `check
 flags wherever a typo could make a full member by accident.
 """
 
-from difflib import get_close_matches
+lazy from difflib import get_close_matches
 
 from proconsul.domain.enrolment.invitations import InviteRequest
 from proconsul.domain.enrolment.machines import Site

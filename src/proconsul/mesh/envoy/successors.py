@@ -10,19 +10,19 @@ from copy import replace
 from envoy.config.accesslog.v3.accesslog_pb2 import AccessLog
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
-from envoy.extensions.access_loggers.open_telemetry.v3.logs_service_pb2 import (
-    OpenTelemetryAccessLogConfig,
-)
 from envoy.extensions.clusters.common.dns.v3.dns_pb2 import DnsLookupFamily
 from envoy.extensions.clusters.dns.v3.dns_cluster_pb2 import DnsCluster
-from envoy.extensions.filters.http.wasm.v3 import wasm_pb2 as http_wasm_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
     HttpConnectionManager,
 )
 from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
-from envoy.extensions.filters.network.wasm.v3 import wasm_pb2 as tcp_wasm_pb2
-from envoy.extensions.wasm.v3.wasm_pb2 import FAIL_OPEN, PluginConfig
 from google.protobuf.message import Message
+lazy from envoy.extensions.access_loggers.open_telemetry.v3.logs_service_pb2 import (
+    OpenTelemetryAccessLogConfig,
+)
+lazy from envoy.extensions.filters.http.wasm.v3 import wasm_pb2 as http_wasm_pb2
+lazy from envoy.extensions.filters.network.wasm.v3 import wasm_pb2 as tcp_wasm_pb2
+lazy from envoy.extensions.wasm.v3.wasm_pb2 import FAIL_OPEN, PluginConfig
 
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.resources import (

@@ -1,4 +1,4 @@
-"""Takes samples of one connected Envoy. Importing this module loads Envoy's types."""
+"""Takes samples of one connected Envoy. The first one loads the HTTP client, which takes 2 MiB."""
 
 import asyncio
 import logging
@@ -9,9 +9,9 @@ import msgspec
 
 from proconsul.domain.diagnosis.causes import traffic
 from proconsul.domain.mesh.traffic import ProxySample
-from proconsul.mesh.traffic.callees import called_clusters, redirecting_ports
-from proconsul.mesh.traffic.statistics import fetch_statistics, parse_statistics
-from proconsul.runtime.workers import compute
+from proconsul.runtime.workers import compute, load
+lazy from proconsul.mesh.traffic.callees import called_clusters, redirecting_ports
+lazy from proconsul.mesh.traffic.statistics import fetch_statistics, parse_statistics
 
 log = logging.getLogger("proconsul.envoy")
 
@@ -37,11 +37,12 @@ class EnvoyReader:
         if (snapshot := self._snapshot()) is None:
             return ProxySample(self.proxy_id, traffic.NO_ENVOY.id)
         try:
+            await load("proconsul.mesh.traffic.callees")
             async with asyncio.timeout(READ_TIMEOUT_S):
                 body = await fetch_statistics(self._secret)
             read_at = asyncio.get_running_loop().time()
             encoded = await compute(_encode, body, snapshot)
-        except (OSError, ValueError, OverflowError) as error:
+        except (OSError, ValueError, OverflowError, ImportError) as error:
             if not self._is_failing:
                 reason = str(error) or "no response"
                 log.warning("cannot read the statistics of proxy %s: %s", self.proxy_id, reason)

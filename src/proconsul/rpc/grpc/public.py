@@ -1,9 +1,10 @@
 """Serves the connections of `ports.grpc` and `ports.grpc_tls`, which Consul calls external or public."""
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext
 
 from proconsul.net.stream import PushStream
+from proconsul.rpc.grpc.call import GrpcCall
 from proconsul.rpc.grpc.service import GrpcMethod, GrpcRouter
 from proconsul.rpc.grpc.session import GrpcSession
 from proconsul.rpc.limits import SharedLimits
@@ -28,8 +29,16 @@ _MISSING = {
 class PublicServer:
     """Its methods apply their own limits and audit, because those of xDS differ from all others."""
 
-    def __init__(self, methods: Iterable[GrpcMethod], settings: Performance) -> None:
-        self._router = GrpcRouter(methods, _MISSING)
+    def __init__(
+        self,
+        methods: Iterable[GrpcMethod],
+        settings: Performance,
+        load_others: Callable[[], Awaitable[Iterable[GrpcMethod]]] | None = None,
+    ) -> None:
+        """`load_others` returns further methods. The first call that is not xDS waits for it."""
+        self._methods = tuple(methods)
+        self._load_others = load_others
+        self._router = GrpcRouter(self._methods, _MISSING)
         self._limits = SharedLimits()
         self._limits.unsent.limit += XDS_UNSENT_BYTES
         self._pings = settings.grpc_keepalive_interval_s, settings.grpc_keepalive_timeout_s
@@ -38,10 +47,17 @@ class PublicServer:
         """Serves one connection until it ends. Raises `StreamError`."""
         await GrpcSession(
             stream,
-            self._router.handle,
+            self._handle,
             self._limits,
             nullcontext,
             keepalive_s=self._pings,
             idle_s=IDLE_S,
             pending_max=PENDING_CALLS_MAX,
         ).serve()
+
+    async def _handle(self, call: GrpcCall) -> None:
+        if self._load_others is not None and call.path != DELTA_ADS:
+            others = await self._load_others()
+            self._router = GrpcRouter((*self._methods, *others), _MISSING)
+            self._load_others = None
+        await self._router.handle(call)

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from copy import replace
 from datetime import UTC, datetime
-from difflib import get_close_matches
 from itertools import filterfalse
+lazy from difflib import get_close_matches
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import BASELINE
