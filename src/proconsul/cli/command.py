@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from typing import NamedTuple, TextIO
 lazy import json
 
+from proconsul.cli.short_commands import load_http_client
 from proconsul.config.consul_flags import consul_flags
 from proconsul.config.goflags import Flag, Parsed, bool_flag, parse, string_flag
 from proconsul.runtime import text_file
@@ -185,6 +186,7 @@ def connect(parsed: Parsed, *, as_root: bool = True) -> Client:
     Without a token, a person gets that of her sign-in, and otherwise root gets the machine's. Commands
     that pass their token on, delete it, or have the agent store it must turn `as_root` off.
     """
+    load_http_client()
     settings = settings_from(parsed)
     if as_root and not (settings.token or parsed.given.keys() & {"token", "token-file"}):
         settings = with_saved_token(settings) or with_root_token(settings)

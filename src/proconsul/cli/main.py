@@ -15,6 +15,7 @@ from importlib import import_module
 
 from proconsul.cli.command import Command, err, out
 from proconsul.cli.groups import GROUPS
+from proconsul.cli.short_commands import is_short, run_short
 from proconsul.cli.tasks import TASKS, task_of
 from proconsul.cli.unsupported import run_unsupported
 from proconsul.config.goflags import FlagError
@@ -258,16 +259,6 @@ _HELP = frozenset({"-h", "-help", "--help"})
 _GC_ALLOCATIONS = 50_000
 _VERSION = frozenset({"-v", "-version", "--version"})
 
-_SHORT_COMMANDS = (
-    "acl policy ", "acl role ", "acl token ", "catalog ", "config delete ", "config list ", "config read ",
-    "config write ", "intention ", "kv ", "members ", "operator raft list-peers ", "validate ",
-)  # fmt: skip
-"""Scripts run these often, so all their imports are lazy, also those within libraries.
-
-A command must not be here if it drops root and then cannot read modules, or if it runs so long that an
-upgrade can replace them.
-"""
-
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Runs one command line and returns its exit status."""
@@ -285,8 +276,12 @@ def main(argv: Sequence[str] | None = None) -> int:
         # Imports and responses create many objects and hardly any cycles. At exit, none needs collecting.
         gc.set_threshold(_GC_ALLOCATIONS)
         atexit.register(gc.freeze)
-        if f"{' '.join(args[:3])} ".startswith(_SHORT_COMMANDS):
-            sys.set_lazy_imports("all")
+        if is_short(args):
+            return run_short(lambda: _exit_status(args))
+    return _exit_status(args)
+
+
+def _exit_status(args: list[str]) -> int:
     try:
         return _dispatch(args)
     except KeyboardInterrupt:

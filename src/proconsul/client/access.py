@@ -1,7 +1,7 @@
 """Reads the result of `intention.check`, which only some agents give in full."""
 
 from proconsul.client.models import IntentionCheckResult
-from proconsul.domain.mesh.call.access import CallAccess
+from proconsul.domain.mesh.call.call_access import CallAccess
 
 
 def access_in(result: IntentionCheckResult) -> CallAccess:

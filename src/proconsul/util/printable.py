@@ -4,7 +4,8 @@ import re
 
 NAME_CHARS_MAX = 128
 TEXT_CHARS_MAX = 400
-_CONTROL = re.compile(r"(?!\r\n)[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f](?<!\r(?=\n))")
+"""It begins with the set of characters, so that `re` skips all others quickly."""
 
 
 def printable(text: str) -> str:

@@ -237,6 +237,42 @@ def test_only_short_commands_import_everything_lazily(command: str, mode: str) -
     assert shown.split()[-1] == mode
 
 
+def _run_python(script: str, *args: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, "-c", script, *args], capture_output=True, text=True, check=False
+    )
+
+
+@pytest.mark.ci
+def test_a_short_command_keeps_its_status_and_output_without_freeing_its_modules() -> None:
+    script = (
+        "import atexit, sys; sys.modules.pop('coverage', None); atexit.register(print, 'too late');"
+        "from proconsul.cli.main import main; status = main(); print('buffered'); sys.exit(status)"
+    )
+    done = _run_python(script, "kv", "get")
+    assert (done.returncode, done.stdout) == (1, "buffered\n")
+    assert "Missing KEY" in done.stderr
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_a_short_command_loads_ssl_only_for_tls(scheme: str, agent: Agent) -> None:
+    address = os.environ["CONSUL_HTTP_ADDR"].rpartition("/")[2]
+    script = "import sys; from proconsul.cli.main import main; main(); print('_ssl' in sys.modules)"
+    agent.responses["/v1/kv/k"] = (200, [{"Key": "k", "Value": "dg=="}])
+    done = _run_python(script, "kv", "get", f"-http-addr={scheme}://{address}", "k")
+    assert done.stdout.split() == (["True"] if scheme == "https" else ["v", "False"])
+    assert "Traceback" not in done.stderr
+
+
+@pytest.mark.ci
+def test_checking_an_intention_does_not_load_the_model_of_calls(agent: Agent) -> None:
+    agent.responses["/v1/connect/intentions/check"] = (200, {"Allowed": True})
+    loaded = modules_of("intention", "check", "web", "db")
+    assert "Allowed" in loaded
+    assert "proconsul.domain.mesh.call.access" not in loaded
+
+
 def test_each_kind_is_listed_under_its_own_name() -> None:
     assert [struct.KIND for struct in ENTRY_TYPES.values()] == list(ENTRY_TYPES)
 

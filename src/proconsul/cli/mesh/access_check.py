@@ -11,7 +11,7 @@ from proconsul.cli.mesh.intention_names import parse_sides, refuse_mistakes
 from proconsul.client import calls
 from proconsul.client.access import access_in
 from proconsul.config.goflags import Parsed, bool_flag, uint_flag
-from proconsul.domain.mesh.call.access import CallAccess
+from proconsul.domain.mesh.call.call_access import CallAccess
 from proconsul.util.command_errors import CommandError
 
 _TEXTS = {

@@ -22,6 +22,7 @@ from proconsul.cli.mesh.disconnect import followed_scope, request_disconnect
 from proconsul.cli.mesh.intention_names import (
     Finder,
     destination_of,
+    is_scoped,
     needs_entry,
     parse_sides,
     refuse_mistakes,
@@ -57,7 +58,7 @@ def _sites(intention: Intention) -> str:
     """Returns the datacenters in which the intention applies to calls."""
     return (
         (", ".join(intention.covered_datacenters) or "no datacenter")
-        if scope_of(intention)
+        if is_scoped(intention)
         else "all"
     )
 
@@ -196,7 +197,7 @@ def get(parsed: Parsed) -> None:
         ["Action:", _action(intention)],
         ["ID:", intention.id],
     ]
-    if scope_of(intention):
+    if is_scoped(intention):
         rows.append(["Sites:", _sites(intention)])
     if intention.description:
         rows.append(["Description:", intention.description])
@@ -234,7 +235,7 @@ def list_all(parsed: Parsed) -> int:
         rows.append(
             [intention.id, source, _action(intention), destination, str(intention.precedence)]
         )
-    if any(map(scope_of, intentions)):
+    if any(map(is_scoped, intentions)):
         sites = ["Sites", *map(_sites, intentions)]
         rows = [[*row, cell] for row, cell in zip(rows, sites, strict=True)]
     out(columnize(rows))
@@ -275,10 +276,10 @@ def match(parsed: Parsed) -> None:
             # A match has only those that one datacenter enforces, without their sites.
             listed = [] if parsed["source"] else client.intention.list()
             stored = [row for row in listed if row.destination_name in (name, "*")]
-            if any(map(scope_of, stored)) and not name.startswith(SCOPE_PREFIXES):
+            if any(map(is_scoped, stored)) and not name.startswith(SCOPE_PREFIXES):
                 matches = stored
     for intention in matches:
-        out(_describe(intention) + (f" in {_sites(intention)}" if scope_of(intention) else ""))
+        out(_describe(intention) + (f" in {_sites(intention)}" if is_scoped(intention) else ""))
 
 
 @command(DRY_RUN, arrival.WAIT_FLAG, *NAMESPACED_FLAGS, usage="[options] SRC DST\n[options] ID")

@@ -23,10 +23,14 @@ _SPARED = (
 )
 
 
+type Remarks = list[Remark]
+"""As an alias, it does not make commands that only read load the client's models."""
+
+
 class Reviewed(NamedTuple):
     """The servers' remarks, or the reason why there are none."""
 
-    remarks: list[Remark]
+    remarks: Remarks
     missing: str = ""
     refusal: str = ""
     """Why the write will fail. Its own error says so in the words that scripts know."""

@@ -7,17 +7,9 @@ from msgspec import Struct
 
 from proconsul.domain.mesh.call._grants import Grant, effective_rules
 from proconsul.domain.mesh.call._requests import remaining_rules
+from proconsul.domain.mesh.call.call_access import CallAccess
 from proconsul.domain.mesh.config_entries.intention_permissions import IntentionPermission
 from proconsul.domain.mesh.intentions.types import ALLOW, Intention
-
-
-class CallAccess(StrEnum):
-    """The result of a decision."""
-
-    ALLOWED = "allow"
-    DENIED = "deny"
-    DEPENDS = "depends"
-    """Some HTTP requests are allowed, and others are denied."""
 
 
 class Reason(StrEnum):

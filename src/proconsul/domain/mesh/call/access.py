@@ -22,9 +22,10 @@ from functools import cached_property
 
 from msgspec import Struct
 
-from proconsul.domain.mesh.call._decision import CallAccess, Decision, Reason
+from proconsul.domain.mesh.call._decision import Decision, Reason
 from proconsul.domain.mesh.call._grants import REQUIRE_JWT, Grant, grant_of
 from proconsul.domain.mesh.call._sources import BySource, by_cluster
+from proconsul.domain.mesh.call.call_access import CallAccess
 from proconsul.domain.mesh.called_sites import enforced_in
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.intentions.types import (

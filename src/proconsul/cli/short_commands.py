@@ -1,0 +1,58 @@
+"""Shortens the start and the end of the commands that scripts run often. These take longer than the work.
+
+It changes the whole process, so it is not for programs that merely use the client.
+"""
+
+import atexit
+import os
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from importlib import import_module
+
+_NAMES = (
+    "acl policy ", "acl role ", "acl token ", "catalog ", "config delete ", "config list ", "config read ",
+    "config write ", "intention ", "kv ", "members ", "operator raft list-peers ", "validate ",
+)  # fmt: skip
+"""A command must not be here if it drops root and then cannot read modules, if it runs so long that an
+upgrade can replace them, or if it leaves files for the interpreter to close."""
+
+
+def is_short(args: list[str]) -> bool:
+    """Returns True if `run_short` may run this command line."""
+    return f"{' '.join(args[:3])} ".startswith(_NAMES)
+
+
+def run_short(run: Callable[[], int]) -> int:
+    """Returns the status of `run`, with which the process must then end.
+
+    All imports become lazy, also those within libraries. At exit, the modules are not freed one by one.
+    """
+    sys.set_lazy_imports("all")
+    status: int | None = None
+
+    def end_process() -> None:
+        # coverage.py has an earlier handler, which would run after this one.
+        if status is not None and "coverage" not in sys.modules:
+            with suppress(OSError, ValueError):  # the interpreter reports these in its usual way
+                sys.stdout.flush()
+                sys.stderr.flush()
+                os._exit(status)
+
+    atexit.register(end_process)
+    status = run()
+    return status
+
+
+def load_http_client() -> None:
+    """In a short command, imports `http.client` as if Python had no `ssl`, which is slow to load.
+
+    Our client does not use `HTTPSConnection`. It imports `ssl` itself if a connection needs TLS.
+    """
+    if sys.get_lazy_imports() != "all" or "ssl" in sys.modules:
+        return
+    sys.modules["ssl"] = None  # type: ignore[assignment]  # the documented way to make an import fail
+    try:
+        import_module("http.client")
+    finally:
+        del sys.modules["ssl"]
