@@ -14,6 +14,9 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import NamedTuple
 
+from msgspec import Struct
+from msgspec.structs import astuple, replace
+
 from proconsul.util.errors import WireError
 
 type Name = tuple[bytes, ...]
@@ -90,7 +93,7 @@ class Edns(NamedTuple):
     subnet: Subnet | None = None
 
 
-class ResourceRecord(NamedTuple):
+class ResourceRecord(Struct, frozen=True, gc=False):
     """A resource record. Name None means the name in the question.
 
     The data consist of parts, which are bytes or names.
@@ -246,7 +249,7 @@ def decode(data: bytes, records_max: int = 1 << 16) -> Message:
             records_max -= 1
             record, rdata, offset = _record_at(data, offset)
             if section == 0 and record.rtype in {A, AAAA, CNAME, TXT}:
-                answer.append(record._replace(data=_kept(data, record, rdata)))
+                answer.append(replace(record, data=_kept(data, record, rdata)))
             elif section == 2 and record.rtype == OPT:
                 edns = Edns(record.rclass, _subnet(data[rdata.start : rdata.stop]))
     return Message(message_id, flags, question, answer, edns)
@@ -408,7 +411,7 @@ def record_sizes(question: Question, records: Iterable[ResourceRecord]) -> list[
 def _put_record(
     out: bytearray, record: ResourceRecord, own: Name, seen: dict[Name, int] | None
 ) -> None:
-    name, rtype, ttl, data, rclass = record
+    name, rtype, ttl, data, rclass = astuple(record)
     if name is not None:
         _put_name(out, name, seen, compress=True)
     elif seen is not None and own:
@@ -448,16 +451,16 @@ def _put_name(out: bytearray, name: Name, seen: dict[Name, int] | None, *, compr
 
 def short_record(record: ResourceRecord) -> bytes:
     """Returns a record with the question's name and plain data, as in a compressed message."""
-    data = b"".join(part for part in record.data if isinstance(part, bytes))
+    data = b"".join([part for part in record.data if isinstance(part, bytes)])
     head = _RECORD_TAIL.pack(record.rtype, record.rclass, record.ttl, len(data))
     return _QUESTION_POINTER + head + data
 
 
 def srv_record(ttl: int, head: bytes, target: Name) -> bytes:
     """Returns an SRV record with the question's name, as in a compressed message."""
-    name = b"".join(bytes((len(label),)) + label for label in target) + b"\0"
-    size = len(head) + len(name)
-    return _QUESTION_POINTER + _RECORD_TAIL.pack(SRV, CLASS_IN, ttl, size) + head + name
+    data = bytearray(head)
+    _put_name(data, target, None, compress=False)
+    return _QUESTION_POINTER + _RECORD_TAIL.pack(SRV, CLASS_IN, ttl, len(data)) + data
 
 
 def record_bytes(record: ResourceRecord, own: Name) -> int:

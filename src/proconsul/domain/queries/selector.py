@@ -26,14 +26,16 @@ class Selector:
         It must have no tag that the query names with `!`. The case of letters does not matter in tags.
         """
         query = self._query
-        own = set(map(go_lower, row.service.tags or ())) if query.tags else set()
-        return (
-            self._is_healthy(row)
-            and has_meta(row.node.meta, query.node_meta)
-            and has_meta(row.service.meta, query.service_meta)
-            and self._required <= own
-            and own.isdisjoint(self._excluded)
-        )
+        if not self._is_healthy(row):
+            return False
+        if query.node_meta and not has_meta(row.node.meta, query.node_meta):
+            return False
+        if query.service_meta and not has_meta(row.service.meta, query.service_meta):
+            return False
+        if not query.tags:
+            return True
+        own = set(map(go_lower, row.service.tags or ()))
+        return self._required <= own and own.isdisjoint(self._excluded)
 
     def without_failing_gateways(
         self, rows: list[CheckServiceNode], behind: list[CheckServiceNode]

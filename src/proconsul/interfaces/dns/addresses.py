@@ -55,6 +55,8 @@ def ip_bytes(text: str) -> bytes | None:
 
 def node_address(settings: DnsSettings, node: Node, qtype: int) -> str:
     """Returns the address at which this datacenter reaches the node."""
+    if not node.tagged_addresses:
+        return node.address
     wan = settings.translate_wan_addrs and node.datacenter != settings.datacenter
     families = _FAMILIES.get(qtype, ANY_FAMILY)
     return choose_address(node.address, node.tagged_addresses, families, wan=wan)
@@ -62,6 +64,8 @@ def node_address(settings: DnsSettings, node: Node, qtype: int) -> str:
 
 def service_address(settings: DnsSettings, dc: str, service: NodeService, qtype: int) -> str:
     """Returns the service's own address, or "" if it has none. `dc` is the service's datacenter."""
+    if not service.tagged_addresses:
+        return service.address
     wan = settings.translate_wan_addrs and dc != settings.datacenter
     families = _FAMILIES.get(qtype, ANY_FAMILY)
     return choose_service_address(service.address, service.tagged_addresses, families, wan=wan)

@@ -4,11 +4,14 @@ import struct
 from collections.abc import Hashable, Sequence
 from typing import NamedTuple
 
+from msgspec import Struct
+from msgspec.structs import astuple
+
 from proconsul.domain.catalog.types import CheckServiceNode, Node
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps
+from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.wire import dns
 from proconsul.wire.dns import Name, ResourceRecord
 
@@ -19,7 +22,7 @@ TCP_SRV_RECORDS_MAX = 1024
 """More SRV records never fit."""
 
 
-class InstanceRecords(NamedTuple):
+class InstanceRecords(Struct, frozen=True, gc=False):
     """The records that one instance adds to an answer. Of instances with equal keys, one is shown.
 
     With an `alias`, the records to which the alias leads are still missing.
@@ -79,7 +82,7 @@ def instances_of(common: Shape, rows: Sequence[CheckServiceNode]) -> Steps[list[
     meta_of: dict[tuple[str, str], tuple[ResourceRecord, ...]] = {}
     has_meta = common.qtype == dns.SRV and common.settings.options.enable_additional_node_meta_txt
     has_meta = has_meta and len(rows) <= TCP_SRV_RECORDS_MAX  # a shortened answer has no metadata
-    for row in rows:
+    for count, row in enumerate(rows, start=1):
         shape = common._replace(datacenter=row.node.datacenter) if common.is_group else common
         try:
             instance = _instance(shape, row)
@@ -93,7 +96,8 @@ def instances_of(common: Shape, rows: Sequence[CheckServiceNode]) -> Steps[list[
             instance = None  # the name of the node or host is not allowed, or does not fit in a DNS message
         if instance is not None:
             found.append(instance)
-        yield
+        if has_meta or count % ROWS_PER_STEP == 0:  # a node may have much metadata
+            yield
     return found
 
 
@@ -174,7 +178,7 @@ def _aliased(
 
 
 def _with_meta(instance: InstanceRecords, meta: tuple[ResourceRecord, ...]) -> InstanceRecords:
-    answer, additional, key, alias, own = instance
+    answer, additional, key, alias, own = astuple(instance)
     return InstanceRecords(answer, additional + meta, key, alias, own and _with_meta(own, meta))
 
 
@@ -191,9 +195,10 @@ def meta_records(name: Name | None, node: Node, ttl: int) -> list[ResourceRecord
 def rfc1464(key: str, value: str) -> str:
     """Returns `key=value` with the quotes of RFC 1464."""
     key = key.replace("`", "``").replace("=", "`=")
-    bare = key.lstrip(" ")
-    key = "` " * (len(key) - len(bare)) + bare
-    bare = key.rstrip(" ")
-    # If the key consists of blanks, all were quoted; the last one of each pair is a blank again.
-    key = bare + "` " * (len(key) - len(bare))
+    if " " in key:
+        bare = key.lstrip(" ")
+        key = "` " * (len(key) - len(bare)) + bare
+        bare = key.rstrip(" ")
+        # If the key consists of blanks, all were quoted; the last one of each pair is a blank again.
+        key = bare + "` " * (len(key) - len(bare))
     return key + "=" + value.replace("`", "``")

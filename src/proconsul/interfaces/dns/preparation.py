@@ -36,6 +36,9 @@ class Prepared(NamedTuple):
     """The encoded instances, for SRV records."""
 
 
+_NO_INSTANCES = Prepared(any_rows=False, instances=[], plain=False, address_bytes=0, entries=None)
+
+
 class Preparation:
     """Converts instances and stores the result until they change."""
 
@@ -63,14 +66,16 @@ class Preparation:
         While the state does not change, the rows are the same list. After changes of other services they
         are another list of the same objects, which is quick to compare.
         """
-        cached = self._cache.get(key) if key is not None and rows else None
-        if cached is not None and rows and _are_same(cached[0], rows):
+        if not rows:
+            return _NO_INSTANCES
+        cached = self._cache.get(key)
+        if cached is not None and _are_same(cached[0], rows):
             self._cache[key] = rows, cached[1]
             with unlimited():
                 return await cached[1]
-        steps = partial(self._convert, shape, rows or [], healthy=healthy, ordered=ordered)
+        steps = partial(self._convert, shape, rows, healthy=healthy, ordered=ordered)
         work = SingleFlight.of_steps(steps)
-        if key is not None and rows:
+        if key is not None:
             if len(self._cache) >= PREPARED_MAX or self._row_count + len(rows) > PREPARED_ROWS_MAX:
                 self._clear()
             self._row_count += len(rows)

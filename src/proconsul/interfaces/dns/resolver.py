@@ -9,6 +9,8 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from proconsul.domain.catalog import types as c
 from proconsul.domain.queries.types import InAnyOrder
 from proconsul.interfaces.dns import addresses
@@ -104,6 +106,10 @@ class ZoneResolver:
         self._recursion = recursion
         self._rng = rng
         self._unix_s = unix_s
+        self._domains = sorted(
+            (settings.domain, settings.alt_domain), key=dns.name_bytes, reverse=True
+        )
+        """The longer one is first, since it may contain the other."""
         self._reverse_names = ReverseNames(settings)
         self._parents = Parents(settings, time.monotonic)
         self._preparation = Preparation(only_passing=settings.options.only_passing)
@@ -165,9 +171,7 @@ class ZoneResolver:
             self._fail(reply, error)
 
     def _without_domain(self, name: Name) -> Name:
-        domain = self.settings.domain
-        alternative = self.settings.alt_domain
-        for suffix in sorted((domain, alternative), key=dns.name_bytes, reverse=True):
+        for suffix in self._domains:
             if suffix and name[-len(suffix) :] == suffix:
                 return name[: -len(suffix)]
         return name
@@ -359,7 +363,7 @@ class ZoneResolver:
         """Returns the records to which an alias leads, with our TTL."""
         inner = request._replace(with_meta=False)
         found = [
-            record._replace(ttl=shape.ttl)
+            replace(record, ttl=shape.ttl)
             for record in await self._follow(inner, alias, is_imported=not shape.datacenter)
             if record.rtype in {dns.CNAME, dns.A, dns.AAAA}
         ]
@@ -389,7 +393,7 @@ class ZoneResolver:
         )
         reply = DnsReply(question)
         await self._dispatch(inner, reply)
-        return [r if r.name is not None else r._replace(name=alias) for r in reply.answer]
+        return [r if r.name is not None else replace(r, name=alias) for r in reply.answer]
 
     async def _node(self, request: DnsRequest, lookup: NodeLookup, reply: DnsReply) -> None:
         qtype = request.question.qtype

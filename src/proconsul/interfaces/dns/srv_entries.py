@@ -63,13 +63,17 @@ def _entry(instance: InstanceRecords) -> SrvEntry | None:
     head, target = record.data
     if instance.alias is not None or not isinstance(head, bytes) or isinstance(target, bytes):
         return None
-    if any(part.name != target for part in instance.additional):
-        return None
+    additional = []
+    for part in instance.additional:
+        if part.name != target:
+            return None
+        additional.append(dns.short_record(part)[dns.POINTER_BYTES :])
     packed = dns.srv_record(record.ttl, head, target)
-    additional = tuple(dns.short_record(part)[2:] for part in instance.additional)
+    target_bytes = dns.name_bytes(target)
+    whole = len(packed) + sum(map(len, additional)) + dns.POINTER_BYTES * len(additional)
     size = len(packed)
-    whole = len(packed) + sum(len(part) + 2 for part in additional)
-    first = instance.additional[:1]
-    plain = sum(dns.record_bytes(part, ()) for part in (record, *first)) - dns.name_bytes(())
-    size += sum(len(part) + 2 for part in additional[:1])
-    return SrvEntry(packed, len(packed) - dns.name_bytes(target), additional, size, whole, plain)
+    plain = size - dns.POINTER_BYTES
+    if additional:
+        size += dns.POINTER_BYTES + len(additional[0])
+        plain += target_bytes + len(additional[0])
+    return SrvEntry(packed, len(packed) - target_bytes, tuple(additional), size, whole, plain)
