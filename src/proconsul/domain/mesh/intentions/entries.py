@@ -27,7 +27,7 @@ sources, denies the named service in all datacenters. There, a denial of a whole
 named service.
 """
 
-import uuid
+import hashlib
 from collections.abc import Container, Iterable, Iterator, Sequence
 from copy import replace
 
@@ -50,12 +50,18 @@ from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.util.gocase import go_lower
 
-_ID_NAMESPACE = uuid.UUID("5f0c1e52-7b0d-4c56-9a53-1d6f3b8e2a47")
+_ID_NAMESPACE = bytes.fromhex("5f0c1e527b0d4c569a531d6f3b8e2a47")
 
 
 def source_id(source: str, destination: str) -> str:
-    """Returns the ID of a source of an entry. It is the same in all datacenters."""
-    return str(uuid.uuid5(_ID_NAMESPACE, ascii((go_lower(source), go_lower(destination)))))
+    """Returns the ID of a source of an entry. It is the same in all datacenters.
+
+    It is a UUID of version 5 (RFC 9562). `uuid.uuid5` would take four times as long for each source.
+    """
+    name = ascii((go_lower(source), go_lower(destination))).encode()
+    digits = hashlib.sha1(_ID_NAMESPACE + name, usedforsecurity=False).hexdigest()
+    variant = "89ab"[int(digits[16], 16) % 4]
+    return f"{digits[:8]}-{digits[8:12]}-5{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:32]}"
 
 
 def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> Intention:
@@ -63,7 +69,10 @@ def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -
     intention = Intention(
         # Without an ID, a write by ID cannot mistake it for the local source of that name.
         id=""
-        if source.peer or source.datacenter or scope_of(source)
+        if source.peer
+        or source.datacenter
+        or source.destination_datacenter
+        or source.destination_group
         else source.legacy_id or source_id(source.name, entry.name),
         description=source.description,
         source_name=source.name,
@@ -134,11 +143,13 @@ def merged(rows: Iterable[Intention], sources: list[Intention]) -> list[Intentio
     An entry's JWT also binds the rows for its destination, since Consul would keep them in the entry.
     """
     required = {source.destination_name: source.jwt for source in sources if source.jwt}
-    rows = (
+    rows = [
         ixn.with_hash(_requiring(row, jwt)) if (jwt := required.get(row.destination_name)) else row
         for row in rows
-    )
+    ]
     sources = [source for source in sources if not source.names_partition]
+    if not rows:
+        return sources
     hidden = {source.sides for source in sources if not (source.source_peer or source.names_site)}
     return [*(row for row in rows if not row.is_foreign and row.sides not in hidden), *sources]
 

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from copy import replace
 from functools import cached_property
+from itertools import chain
 from typing import Annotated
 
 from msgspec import UNSET, Raw, UnsetType, field, structs
@@ -145,8 +146,8 @@ class Intention(GoStruct, frozen=True, gc=False):
     @property
     def names_partition(self) -> bool:
         """True if a side is in a partition of Consul Enterprise, so that no call matches."""
-        partitions = (self.source_partition, self.destination_partition)
-        return any(name and name != "default" for name in partitions)
+        source = self.source_partition or "default"
+        return source != "default" or (self.destination_partition or "default") != "default"
 
     @property
     def unsupported_condition(self) -> str:
@@ -350,16 +351,12 @@ def precedence(intention: Intention) -> int:
 
 def with_hash(intention: Intention) -> Intention:
     """Adds the hash for replication. It ignores `int` fields, because Go cannot write them into a hash."""
-    digest = hashlib.blake2b(digest_size=32)
-    for text in (
+    fields = (
         intention.id, intention.description, intention.source_namespace, intention.source_name,
         intention.destination_namespace, intention.destination_name, intention.source_type, intention.action,
-        intention.default_addr,
-    ):  # fmt: skip
-        digest.update(text.encode("utf-8", "surrogateescape"))
-    for key, value in sorted((intention.meta or {}).items()):
-        digest.update(key.encode("utf-8", "surrogateescape"))
-        digest.update(value.encode("utf-8", "surrogateescape"))
+        intention.default_addr, *chain.from_iterable(sorted((intention.meta or {}).items())),
+    )  # fmt: skip
+    digest = hashlib.blake2b("".join(fields).encode("utf-8", "surrogateescape"), digest_size=32)
     return replace(intention, raw_hash=raw_bytes(digest.digest()))
 
 
