@@ -117,7 +117,9 @@ class AclQueries:
         keys = t.linked_tokens.get(link_id, ()) if link_id else rows
         result = self._result(table, [rows[key] for key in sorted(keys)])
         found = (yield from filter_rows(result.value, wanted)) if wanted else result.value
-        return result._replace(value=(yield from map_rows(found, self.refresher(table))))
+        if refresh := self._refresh.get(table.record):
+            found = yield from map_rows(found, refresh)
+        return QueryResult(result.index, found, result.watch)
 
     def _result[T](self, table: Table[Any], value: T) -> QueryResult[T]:
         names = (table.index, *_LINKED.get(table.index, ()))
@@ -159,7 +161,8 @@ class AclQueries:
                 and method in ("", token.auth_method)
             )
 
-        return self.all(TOKENS, wanted, link_id=policy or role)
+        is_narrowed = local is not global_ or policy or role or method
+        return self.all(TOKENS, wanted if is_narrowed else None, link_id=policy or role)
 
     def tokens_to_upgrade(self, limit: int) -> QueryResult[list[ACLToken]]:
         """Tokens of before Consul 1.4, which have no accessor yet."""

@@ -273,17 +273,13 @@ class KvQueries:
         keys = chain.from_iterable(parts)
         found: list[str] = []
 
-        def cut(key: str) -> str:
-            at = key.find(separator, len(prefix))
-            return key if at < 0 else key[: at + len(separator)]
-
         # `find` may compare the whole separator at each position of a key.
         keys_per_step = max(ROWS_PER_STEP // max(len(separator), 1), 1)
         while batch := list(islice(keys, keys_per_step)):
             if readable is not None:
                 batch = list(filter(readable, batch))
-            if separator:  # the keys are in order, so equal beginnings follow each other
-                batch = [key for key in dict.fromkeys(map(cut, batch)) if key not in found[-1:]]
+            if separator:
+                batch = _folders(batch, len(prefix), separator, found[-1] if found else "")
             found += batch
             yield
         return QueryResult(index, found, watch)
@@ -334,6 +330,16 @@ class KvQueries:
 
         is_cheap = len(scopes) <= SCOPES_PER_STEP
         return Watch(self._watches, tuple(watched), index_now if is_cheap else None)
+
+
+def _folders(keys: list[str], start: int, separator: str, previous: str) -> list[str]:
+    """Cuts sorted keys after the first separator from `start` on. Equal results follow each other."""
+    found = []
+    for key in keys:
+        at = key.find(separator, start)
+        if (name := key if at < 0 else key[: at + len(separator)]) != previous:
+            found.append(previous := name)
+    return found
 
 
 def _tree_delete_index(

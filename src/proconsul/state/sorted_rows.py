@@ -31,6 +31,10 @@ class _Chunk[V](Struct, eq=False, gc=False):
     is_shared: bool = False
     """True if another table may have this chunk, too. Its keys and rows never change again."""
 
+    def has_only(self, prefix: str) -> bool:
+        """Returns True if all keys start with `prefix`."""
+        return self.keys[0].startswith(prefix) and self.keys[-1].startswith(prefix)
+
     def between(self, start: int, end: int | None = None) -> _Chunk[V]:
         """Returns a copy of the rows at these places. It is empty if there are none."""
         keys = self.keys[start:end]
@@ -154,16 +158,17 @@ class SortedRows[V]:
             yield key, None, row
 
     def _range(self, prefix: str) -> tuple[dict[str, V], list[_Chunk[V]], dict[str, V]]:
-        """Returns the rows with `prefix`: those of the first chunk, whole chunks, and those of the last."""
+        """Returns the rows with `prefix`: those before the whole chunks, these chunks, and those after."""
         first = bisect_left(self._last, prefix)
         last = _behind(self._last, prefix)
+        whole = self._chunks[first : last + 1]
         ends: list[dict[str, V]] = [{}, {}]
-        for end, place in enumerate((first, last) if first < last else (first,)):
-            if place < len(self._chunks):
-                chunk = self._chunks[place]
+        for end in (0, -1):
+            if whole and not whole[end].has_only(prefix):
+                chunk = whole.pop(end)
                 keys = chunk.keys[bisect_left(chunk.keys, prefix) : _behind(chunk.keys, prefix)]
                 ends[end] = {key: chunk.rows[key] for key in keys}
-        return ends[0], self._chunks[first + 1 : last], ends[1]
+        return ends[0], whole, ends[1]
 
     # -- writing
 

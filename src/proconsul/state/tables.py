@@ -256,7 +256,7 @@ class Tables:
 
     def max_index(self, *names: str) -> int:
         """The highest index of the named tables; 0 if none was ever written."""
-        return max((self.index.get(name, 0) for name in names), default=0)
+        return max(filter(None, map(self.index.get, names)), default=0)
 
 
 def _rows_of_node(

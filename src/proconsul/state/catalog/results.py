@@ -62,6 +62,8 @@ def nodes_with(t: Tables, meta: dict[str, str] | None) -> Iterable[str]:
     if not meta:
         return t.node_keys
     fewest = min((t.node_meta.get(pair, ()) for pair in meta.items()), key=len)
+    if len(meta) == 1:
+        return sorted(fewest)
     return sorted(key for key in fewest if has_meta(t.nodes[key].meta, meta))
 
 
@@ -69,9 +71,9 @@ def checks_at(
     t: Tables, keys: Iterable[InstanceKey], node_meta: dict[str, str] | None
 ) -> list[HealthCheck]:
     """Returns those of these checks whose node has the metadata, sorted."""
-    return [
-        t.checks[node][key] for node, key in sorted(keys) if has_meta(t.nodes[node].meta, node_meta)
-    ]
+    if node_meta:
+        keys = [at for at in keys if has_meta(t.nodes[at[0]].meta, node_meta)]
+    return [t.checks[node][key] for node, key in sorted(keys)]
 
 
 def node_info(
