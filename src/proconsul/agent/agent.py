@@ -33,6 +33,7 @@ from proconsul.agent.traffic_reporter import TrafficReporter
 from proconsul.cluster.restarts import announce_stop, has_running_proxy
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.tags import NEW_LEADER_EVENT
+from proconsul.config.debug_config import debug_config
 from proconsul.config.reload import with_reloaded
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain.acl.authorizer import NOBODY
@@ -76,6 +77,8 @@ class Agent:
     ) -> None:
         """`reload()` reads the configuration again."""
         self.settings = settings
+        self._debug_config: Mapping[str, Any] = {}
+        """`settings` as `self_info` shows them; empty until it is called."""
         self.metrics = metrics
         self.core = core
         self.tokens = tokens
@@ -217,6 +220,7 @@ class Agent:
     def reconfigure(self, config: AgentConfig) -> None:
         """Applies those of the settings that a reload may change."""
         settings = self.settings = with_reloaded(self.settings, config)
+        self._debug_config = {}
         self.registrations.reconfigure(settings)
         self.cache.reconfigure(settings.cache)
         self.anti_entropy.reconfigure(settings.catalog_meta)
@@ -344,7 +348,8 @@ class Agent:
     async def self_info(self, token: str) -> Mapping[str, Any]:
         """`Config`, `DebugConfig`, `Coord`, `Member`, `Stats`, `Meta`, and `xDS` if it is served."""
         await self.access.require_agent_read(token)
-        return self_view(self.settings, self.core.lan, self.stats())
+        self._debug_config = self._debug_config or debug_config(self.settings)
+        return self_view(self.settings, self._debug_config, self.core.lan, self.stats())
 
     def stats(self) -> dict[str, dict[str, str]]:
         """What `consul info` prints."""

@@ -7,7 +7,6 @@ from typing import Any
 
 from proconsul import BUILD_DATE, CONSUL_VERSION, VERSION
 from proconsul.agent.coordinates import coordinate_view
-from proconsul.config.debug_config import debug_config
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.gossip.pool import GossipPool
 from proconsul.runtime import portable
@@ -15,7 +14,10 @@ from proconsul.runtime.scope import task_count
 
 
 def self_view(
-    settings: RuntimeConfig, lan: GossipPool, stats: Mapping[str, Mapping[str, str]]
+    settings: RuntimeConfig,
+    debug: Mapping[str, Any],
+    lan: GossipPool,
+    stats: Mapping[str, Mapping[str, str]],
 ) -> dict[str, Any]:
     """`Config`, `DebugConfig`, `Coord`, `Member`, `Stats`, `Meta`, and `xDS` if it is served."""
     identity = settings.identity
@@ -31,7 +33,7 @@ def self_view(
             "Version": CONSUL_VERSION,
             "ProconsulVersion": VERSION,
         },
-        "DebugConfig": debug_config(settings),
+        "DebugConfig": debug,
         "Coord": coordinate_view(lan),
         "Member": lan.local(),
         "Stats": stats,

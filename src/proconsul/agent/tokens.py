@@ -10,7 +10,7 @@ import hmac
 import json
 import logging
 from collections.abc import Callable, Mapping
-from enum import Enum
+from enum import StrEnum
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,7 +23,7 @@ FILE = "acl-tokens.json"
 _FILE_BYTES_MAX = 1 << 16
 
 
-class AgentTokenKind(Enum):
+class AgentTokenKind(StrEnum):
     """The token's name in the configuration, in files and in URLs."""
 
     DEFAULT = "default"

@@ -10,7 +10,6 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from itertools import islice
-from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
@@ -58,8 +57,6 @@ class ValidatedCache[V]:
         self._bytes_max = bytes_max
         self._entries: OrderedDict[Hashable, CachedRead[V]] = OrderedDict()
         """The least recently used entry is first."""
-        self._recordings: WeakValueDictionary[Hashable, MetricsRecording] = WeakValueDictionary()
-        """Entries share equal recordings, to save memory."""
         self._seen = mmap.mmap(-1, SLOTS, mmap.MAP_PRIVATE)
         """A part of the hash of the last key in each slot. Pages take memory only once they are used."""
 
@@ -93,7 +90,6 @@ class ValidatedCache[V]:
         self.discard(key)
         if (size := size + ENTRY_COST_BYTES) * ENTRY_FRACTION > self._bytes_max:
             return
-        counted = self._recordings.setdefault((*counted.counters, *counted.timers), counted)
         self._entries[key] = CachedRead(value, counted, size, self._monotonic())
         self._bytes += size
         self._sweeper.schedule()

@@ -8,7 +8,7 @@ and ACLs remove rows between evaluation and encoding. The two gain nothing under
 bound the cost of many watchers. Waking 1,000 equal queries at one agent takes about 120 ms.
 """
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -80,13 +80,18 @@ class QueryCache:
         self, query: Scan[ResultT], acl: AclFilter
     ) -> Steps[QueryResult[ResultT]]:
         result = query(acl)
-        if isinstance(result, Generator):
+        if not isinstance(result, QueryResult):
             result = yield from result
-        self._rows += sum(map(_count_rows, astuple(result.value)))
+        self._rows += _count_rows(result.value)
         return result
 
 
-def _count_rows(field: object) -> int:
-    """Returns the number of rows in a list, a map, or a struct such as `NodeServices`."""
-    parts = astuple(field) if isinstance(field, Struct) else (field,)
-    return sum(len(part) for part in parts if isinstance(part, (list, dict, tuple)))
+def _count_rows(response: Struct) -> int:
+    """Returns the number of rows in its lists and maps, and in those of a field such as `NodeServices`."""
+    count = 0
+    for field in filter(None, astuple(response)):
+        if isinstance(field, (list, dict, tuple)):
+            count += len(field)
+        elif isinstance(field, Struct):
+            count += _count_rows(field)
+    return count

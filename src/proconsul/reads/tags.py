@@ -19,7 +19,7 @@ from proconsul.net.stream import PeerInfo
 from proconsul.reads.cache import CachedRead, ValidatedCache
 from proconsul.rpc import etag as tags
 from proconsul.rpc.admission import decode_response
-from proconsul.rpc.dependencies import Dependencies, collecting
+from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.encoding import Encoded
 from proconsul.rpc.etag import NOT_MODIFIED, ConditionalBody, Revalidated, TaggedRead, etag_of
 from proconsul.rpc.forward import Forwarder
@@ -29,7 +29,7 @@ from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import checkpoint, throttle
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
-from proconsul.telemetry.recording import MetricsRecording, record_metrics
+from proconsul.telemetry.recording import MetricsRecording
 from proconsul.util.errors import ProconsulError
 
 BYTES_MAX = 32 << 20
@@ -66,6 +66,9 @@ class ConditionalReads:
             done(False)
         elif not entry.value.request.require_consistent:
             done(self._check(etag, entry))
+        elif not entry.value.watch.is_current(entry.value.index):
+            self._cache.discard(etag)
+            done(False)  # the read itself will ask the quorum
         else:
             self._unverified.append((etag, entry, done))
             if not self._is_verifying:
@@ -81,7 +84,7 @@ class ConditionalReads:
     async def fetch[QueryT: QueryOptions, ResponseT](
         self, method: Method[QueryT, ResponseT], request: QueryT, body: bytes
     ) -> tuple[ResponseT, bytes]:
-        with collecting() as dependencies, record_metrics() as counted:
+        with Dependencies() as dependencies, MetricsRecording() as counted:
             response = await self._forwarder.read(method, request, ConditionalBody.of(body, b""))
         if isinstance(response, Encoded):
             etag = etag_of(method.name, body, [response.body])
@@ -111,7 +114,7 @@ class ConditionalReads:
         return response.body if isinstance(response, Encoded) else None
 
     async def _compare(self, name: str, body: ConditionalBody, peer: PeerInfo) -> list[bytes]:
-        with collecting() as dependencies, record_metrics() as counted:
+        with Dependencies() as dependencies, MetricsRecording() as counted:
             parts = await self._forwarder.dispatch(name, body, peer)
         if parts == [NOT_MODIFIED] or not (etag := etag_of(name, body, parts)):
             return parts

@@ -1,6 +1,6 @@
 """The dependencies of a cached response. It stays valid for as long as they are unchanged.
 
-A caller that wants to repeat responses runs a request within `collecting`. The endpoints' reads and
+A caller that wants to repeat responses runs a request within `with Dependencies()`. The endpoints' reads and
 `Forwarder.try_call` then note what they used. Later, `Forwarder.still_holds` and the watch compare it
 with the present.
 This is not for blocking queries, which wait for a change (`rpc.blocking`).
@@ -10,10 +10,8 @@ enough, since watches call back a few at a time. Responses in the order of `?nea
 not computed anew, end with any commit. The lists of the catalog end with each write to their tables.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, Protocol
+from typing import Any, Protocol, Self
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.options import DCSpecificRequest
@@ -29,10 +27,13 @@ class Validator(Protocol):
 
 
 class Dependencies:
-    """The call behind a response, the permissions of its token, and the watch of its query."""
+    """The call behind a response, the permissions of its token, and the watch of its query.
+
+    It collects them within `with`, which may be entered again to continue.
+    """
 
     __slots__ = (
-        "_calls", "_watches", "authorizer", "index", "is_open", "method", "request", "watch",
+        "_calls", "_token", "_watches", "authorizer", "index", "is_open", "method", "request", "watch",
     )  # fmt: skip
 
     method: Method
@@ -48,6 +49,16 @@ class Dependencies:
         self.is_open = True
         """False once the response is made. Tasks that the request has started still have these
         dependencies."""
+
+    def __enter__(self) -> Self:
+        self.is_open = True
+        self._token = _current.set(self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.is_open = False
+        _current.reset(self._token)
+        del self._token  # it would keep the request's context in a cache
 
     @property
     def are_complete(self) -> bool:
@@ -86,16 +97,3 @@ def current() -> Dependencies | None:
     """Returns the dependencies to complete, or None if nobody collects them."""
     dependencies = _current.get()
     return dependencies if dependencies is not None and dependencies.is_open else None
-
-
-@contextmanager
-def collecting(dependencies: Dependencies | None = None) -> Iterator[Dependencies]:
-    """Yields the dependencies of the request that is answered in the meantime. Continues the given ones."""
-    dependencies = dependencies or Dependencies()
-    dependencies.is_open = True
-    before = _current.set(dependencies)
-    try:
-        yield dependencies
-    finally:
-        dependencies.is_open = False
-        _current.reset(before)

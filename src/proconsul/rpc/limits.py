@@ -114,15 +114,13 @@ class RequestLimits:
         self._rates = rates
         self._reads = _allowance(rates.read_rate)
         self._writes = _allowance(rates.write_rate)
-
-    @property
-    def enabled(self) -> bool:
+        self.enabled = rates.mode != DISABLED
         """True if requests are counted."""
-        return self._rates.mode != DISABLED
 
     def change(self, rates: Rates) -> None:
         """Applies new limits. A limit that did not change keeps its count."""
         old, self._rates = self._rates, rates
+        self.enabled = rates.mode != DISABLED
         if old.read_rate != rates.read_rate:
             self._reads = _allowance(rates.read_rate)
         if old.write_rate != rates.write_rate:

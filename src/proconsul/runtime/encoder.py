@@ -88,17 +88,27 @@ class Encoder:
         self._encoding = ByteBudget[Hashable](ENCODING_BYTES_MAX)
         self._slots = FairSemaphore(SLOTS, of_client=SLOTS_OF_CLIENT)
 
-    def encode(self, value: object, rows: int, encode: Encode, key: Hashable = None) -> Body:
+    def encode(
+        self,
+        value: object,
+        rows: int,
+        encode: Encode,
+        key: Hashable = None,
+        *,
+        is_watched: bool = True,
+    ) -> Body:
         """Returns the body for `value`, which has `rows` rows. Raises `BusyError`, also when it is awaited.
 
         With a `key`, the body is cached, and `value` must never change. An entry is used only for an equal
         value, so the key need not tell tokens or states apart. Comparing rows mostly compares pointers.
+        A body within one chunk is worth caching only if it `is_watched`, as many may then wake together.
         """
         if (entry := self._entries.get(key)) and (entry.value is value or entry.value == value):
             self._entries.move_to_end(key)
             return entry.body
         if rows <= SHORT_ROWS and (body := _join_short(encode())) is not None:
-            self._store(key, _Entry(value, body), len(body))
+            if is_watched or len(body) > CHUNK_BYTES:
+                self._store(key, _Entry(value, body), len(body))
             return body
         flight = SingleFlight(partial(self._begin, key, value, rows, encode))
         _ = flight.start()  # now, so that a refused body does not enter the cache

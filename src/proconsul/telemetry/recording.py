@@ -1,26 +1,43 @@
 """Records the metrics of a request, so that they can be replayed when its response comes from a cache."""
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from contextvars import ContextVar
+from functools import lru_cache
+from typing import Self
 
 type Labels = tuple[tuple[str, str], ...]
 type _Count = Callable[[str, float, Labels], None]
+type _Counter = tuple[_Count, str, float, Labels]
+type _Timer = tuple[_Count, str, Labels]
 
 ENTRIES_MAX = 256
 """A request counts a handful of things, but a blocking query may count for minutes."""
+SHARED_MAX = 256
 
 
 class MetricsRecording:
-    """Counters and timers, each with the function that counts it."""
+    """Counters and timers, each with the function that counts it.
 
-    __slots__ = ("__weakref__", "counters", "is_open", "timers")
+    Within `with`, it records the metrics of the current context. It may be entered again to continue.
+    """
+
+    __slots__ = ("_token", "counters", "is_open", "timers")
 
     def __init__(self) -> None:
-        self.counters: list[tuple[_Count, str, float, Labels]] = []
-        self.timers: list[tuple[_Count, str, Labels]] = []
+        self.counters: list[_Counter] = []
+        self.timers: list[_Timer] = []
         self.is_open = False
         """True while metrics are being recorded. Tasks that a request has started may outlive that."""
+
+    def __enter__(self) -> Self:
+        self.is_open = True
+        self._token = _current.set(self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.is_open = False
+        _current.reset(self._token)
+        del self._token  # it would keep the request's context alive
 
     @property
     def has_capacity(self) -> bool:
@@ -35,26 +52,21 @@ class MetricsRecording:
             count(name, took_ms, labels)
 
     def only(self, prefixes: tuple[str, ...]) -> MetricsRecording:
-        """Returns the entries whose names begin with one of `prefixes`."""
-        chosen = MetricsRecording()
-        chosen.counters = [entry for entry in self.counters if entry[1].startswith(prefixes)]
-        chosen.timers = [entry for entry in self.timers if entry[1].startswith(prefixes)]
-        return chosen
+        """Returns the entries whose names begin with one of `prefixes`. The result must not be changed."""
+        return _select(tuple(self.counters), tuple(self.timers), prefixes)
+
+
+@lru_cache(SHARED_MAX)
+def _select(
+    counters: tuple[_Counter, ...], timers: tuple[_Timer, ...], prefixes: tuple[str, ...]
+) -> MetricsRecording:
+    """Most requests count the same, so their cache entries share one recording."""
+    chosen = MetricsRecording()
+    chosen.counters = [entry for entry in counters if entry[1].startswith(prefixes)]
+    chosen.timers = [entry for entry in timers if entry[1].startswith(prefixes)]
+    return chosen
 
 
 _current: ContextVar[MetricsRecording | None] = ContextVar("recording", default=None)
 current = _current.get
 """Returns the recording of this context, or None. Add to it only if it has capacity."""
-
-
-@contextmanager
-def record_metrics(recording: MetricsRecording | None = None) -> Iterator[MetricsRecording]:
-    """Records the metrics that the block emits in the current context. Appends to `recording` if given."""
-    recording = recording or MetricsRecording()
-    recording.is_open = True
-    before = _current.set(recording)
-    try:
-        yield recording
-    finally:
-        recording.is_open = False
-        _current.reset(before)

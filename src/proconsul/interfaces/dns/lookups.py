@@ -32,7 +32,7 @@ from proconsul.reads.agent_cache.types import (
 )
 from proconsul.reads.views.health import ViewResponse
 from proconsul.rpc import methods
-from proconsul.rpc.dependencies import Dependencies, collecting
+from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.util.errors import ProconsulError
@@ -253,7 +253,7 @@ class Lookups:
     ) -> ResponseT | None:
         if self._agent.state_version() is not None:
             return self._agent.try_rpc(method, request)
-        with collecting() as dependencies:
+        with Dependencies() as dependencies:
             out = self._agent.try_rpc(method, request)
         if dependencies.are_complete:
             self.dependencies.append(dependencies)
@@ -269,8 +269,8 @@ class Lookups:
             raise MustWait
         was_own, self.is_own = self.is_own, False
         out = await self._calls.call(method, request)
-        # The wait may have brought the result into our own state.
-        own = self._try_call(method, request)
+        # The wait may have brought the result into our own state. Other methods would compute it again.
+        own = self._try_call(method, request) if method.is_cacheable else None
         if own is None:
             return out
         self.is_own = was_own

@@ -268,7 +268,8 @@ class HttpApi:
             return Response(status, to_json(document), head)
         encode = partial(encode_json, document, pretty=pretty, newline=newline)
         key = (cache_key(req), newline) if cache else None
-        body = self._encoder.encode(document, count_rows(document), encode, key)
+        rows = count_rows(document)
+        body = self._encoder.encode(document, rows, encode, key, is_watched="index" in req.params)
         if isinstance(body, bytes):
             return Response(status, body, head)
         if isinstance(body, tuple):

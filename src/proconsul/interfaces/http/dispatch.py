@@ -57,6 +57,8 @@ def _route(pattern: str, operations: Sequence[ApiOperation]) -> Route:
     if has(Trait.ALLOW_BY_PATH):
         handler = partial(_by_path_then_method, forms)
         methods = ALL_METHODS
+    elif len(operations) == 1 and not forms[0].tail:
+        handler = forms[0].handlers[methods[0]]
     else:
         handler = forms[0].handle if len(forms) == 1 else partial(_by_method_then_path, forms)
     parameters = {parameter.name for operation in operations for parameter in operation.parameters}
@@ -92,8 +94,10 @@ def _handler_of(operation: ApiOperation) -> Handler:
 def _by_method_then_path(forms: list[_PathForm], api: HttpApi, req: ApiRequest) -> HandlerResult:
     """Handles a request with an allowed method. If no path matches, a handler says what is missing."""
     candidates = [form for form in forms if req.request.method in form.handlers]
-    form = next((form for form in candidates if form.matches(req.rest)), candidates[-1])
-    return form.handle(api, req)
+    for form in candidates[:-1]:
+        if form.matches(req.rest):
+            return form.handle(api, req)
+    return candidates[-1].handle(api, req)
 
 
 def _by_path_then_method(forms: list[_PathForm], api: HttpApi, req: ApiRequest) -> HandlerResult:

@@ -5,7 +5,7 @@ those of `to_json` for the converted document.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from itertools import batched
+from itertools import batched, chain
 from typing import Any
 
 import msgspec
@@ -48,15 +48,16 @@ def is_lazy(document: Any) -> bool:
 
 def count_rows(document: Any) -> int:
     """Returns the length of all `Rows` in the document together."""
-    fields = document.values() if isinstance(document, dict) else (document,)
-    return sum(len(field.content) for field in fields if isinstance(field, Rows))
+    if isinstance(document, dict):
+        return sum(len(field.content) for field in document.values() if isinstance(field, Rows))
+    return len(document.content) if isinstance(document, Rows) else 0
 
 
 def encode_json(document: Any, *, pretty: bool = False, newline: bool = True) -> Iterator[bytes]:
     """Yields the JSON, one batch of rows at a time. `newline` ends `pretty` output with a line break."""
-    yield from _encode(document, b"\n" if pretty else b"")
-    if pretty and newline:
-        yield b"\n"
+    encode = _encode_rows if isinstance(document, Rows) else _encode
+    parts = encode(document, b"\n" if pretty else b"")
+    return chain(parts, (b"\n",)) if pretty and newline else parts
 
 
 def lists_as_rows(fields: Mapping[str, Any]) -> dict[str, Any]:
@@ -90,7 +91,7 @@ def _encode(value: Any, newline: bytes) -> Iterator[bytes]:
 
 def _encode_rows(rows: Rows, newline: bytes) -> Iterator[bytes]:
     content = rows.content
-    is_map = isinstance(content, Mapping)
+    is_map = not isinstance(content, list) and isinstance(content, Mapping)
     inner = newline and newline + _INDENT
     start, end = (b"{", b"}") if is_map else (b"[", b"]")
     separator = start
@@ -116,12 +117,19 @@ def _map_batches(rows: Rows, run: Any) -> Iterator[bytes]:
 
 def _list_batches(rows: Rows, run: Iterable[Any]) -> Iterator[bytes]:
     """msgspec cannot stop at a limit, so one call gets several rows only if they are known to be small."""
+    return _sized_batches(rows, run, rows.size) if rows.size else _row_by_row(rows, run)
+
+
+def _sized_batches(rows: Rows, run: Iterable[Any], size: Callable[[Any], int]) -> Iterator[bytes]:
     for batch in batched(run, BATCH_ROWS_MAX, strict=False):
-        shown = map(rows.view, batch) if rows.view else batch
-        if rows.size and sum(map(rows.size, batch)) <= CHUNK_BYTES:
-            yield unescaped_json(list(shown))[1:-1]
+        if sum(map(size, batch)) <= CHUNK_BYTES:
+            yield unescaped_json(list(map(rows.view, batch)) if rows.view else batch)[1:-1]
         else:
-            yield from join_batches(map(unescaped_json, shown), b",")
+            yield from _row_by_row(rows, batch)
+
+
+def _row_by_row(rows: Rows, run: Iterable[Any]) -> Iterator[bytes]:
+    return join_batches(map(unescaped_json, map(rows.view, run) if rows.view else run), b",")
 
 
 def _format(unescaped: bytes, newline: bytes) -> bytes:

@@ -48,11 +48,12 @@ def query_options(req: ApiRequest, config: RuntimeConfig) -> dict[str, Any]:
     _consistency(req, config, options)
     if cache_control:
         _cache_control(cache_control, options)
-    wait_ns, index = wait_options(req)
-    if wait_ns:
-        options["max_query_time_ns"] = wait_ns
-    if index:
-        options["min_query_index"] = index
+    if "wait" in params or "index" in params:
+        wait_ns, index = wait_options(req)
+        if wait_ns:
+            options["max_query_time_ns"] = wait_ns
+        if index:
+            options["min_query_index"] = index
     return options
 
 
@@ -69,13 +70,13 @@ def wait_options(req: ApiRequest) -> tuple[int, int]:
 
 def _consistency(req: ApiRequest, config: RuntimeConfig, options: dict[str, Any]) -> None:
     explicit = False
-    if req.has("stale"):
+    if "stale" in req.params:
         options["allow_stale"] = explicit = True
-    if req.has("consistent"):
+    if "consistent" in req.params:
         options["require_consistent"] = explicit = True
-    if req.has("leader"):
+    if "leader" in req.params:
         explicit = True
-    if req.has("cached"):
+    if "cached" in req.params:
         options["use_cache"] = explicit = True
     if raw := req.first("max_stale"):
         complaint = f"Invalid max_stale value {go_quote(raw[:_SHOWN_CHARS_MAX])}"

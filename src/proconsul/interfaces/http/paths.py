@@ -10,8 +10,6 @@ from proconsul.net.http import Request
 
 _WITH_PARTS = frozenset({"/v1/query/", "/v1/acl/token/"})
 """Patterns below which a path has an ID and more. Below all others it is one name or key."""
-_PREFIX_SLASHES_MAX = 7
-"""The most slashes of a route's prefix. This one is `/v1/agent/health/service/name/`."""
 
 
 class Patterns:
@@ -20,6 +18,7 @@ class Patterns:
     def __init__(self, patterns: Collection[str]) -> None:
         self._below = {pattern for pattern in patterns if pattern.endswith("/")}
         self._exact = set(patterns) - self._below
+        self._below_chars_max = max(map(len, self._below), default=0)
 
     def find(self, path: str, request: Request) -> str | None:
         """Returns the pattern of a path. None also means that the client is sent to the `canonical` path."""
@@ -37,17 +36,12 @@ class Patterns:
         return cleaned + "/" if is_parent else cleaned
 
     def _matching(self, path: str) -> str | None:
-        if path.startswith("/v1/kv/"):  # by far the most frequent
-            return "/v1/kv/"
         if path in self._exact:
             return path
-        slash = 0
-        cuts: list[int] = []
-        while len(cuts) < _PREFIX_SLASHES_MAX and (slash := path.find("/", slash) + 1):
-            cuts.append(slash)
-        for cut in reversed(cuts):
-            if path[:cut] in self._below:
-                return path[:cut]
+        end = self._below_chars_max
+        while (end := path.rfind("/", 0, end)) >= 0:
+            if (prefix := path[: end + 1]) in self._below:
+                return prefix
         return None
 
 

@@ -3,6 +3,7 @@
 import ipaddress
 import posixpath
 import re
+from contextlib import suppress
 
 from msgspec import UNSET, UnsetType
 
@@ -68,13 +69,10 @@ class ApiRequest:
 
     def source_ip(self) -> str:
         """Returns the client's address, which is the first one of X-Forwarded-For if that is valid."""
-        forwarded = self.request.header(b"x-forwarded-for").split(",")[0].strip()
-        for candidate in filter(None, (forwarded, self.request.peer[0])):
-            try:
-                return str(ipaddress.ip_address(candidate))
-            except ValueError:
-                continue
-        return ""
+        if forwarded := self.request.header(b"x-forwarded-for"):
+            with suppress(ValueError):
+                return str(ipaddress.ip_address(forwarded.partition(",")[0].strip()))
+        return self.request.peer[0]
 
     def uint64(self, name: str) -> int:
         """Returns a parameter as an unsigned number. Raises `HttpError` 500 with Go's text."""

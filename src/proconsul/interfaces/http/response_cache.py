@@ -28,10 +28,10 @@ from proconsul.interfaces.http.responses import contact_head, without_contact
 from proconsul.net.http import Request, Response
 from proconsul.reads.cache import CachedRead, ValidatedCache
 from proconsul.reads.exchange import Exchange, Prefetched
-from proconsul.rpc.dependencies import Dependencies, collecting
+from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.etag import Revalidated, TaggedRead
 from proconsul.runtime.clients import client, set_if_changed
-from proconsul.telemetry.recording import MetricsRecording, record_metrics
+from proconsul.telemetry.recording import MetricsRecording
 
 BYTES_MAX = 48 << 20
 """The memory of all stored responses."""
@@ -43,6 +43,8 @@ KEYED_HEADERS = (
     b"x-consul-namespace", b"x-consul-partition",
 )  # fmt: skip
 """If the handler or the audit log looks at any other header, the response is not stored."""
+CACHED_PATHS = (b"/v1/kv/", b"/v1/health/", b"/v1/catalog/")
+"""No other path has a method that `is_cacheable`, so other requests are spared the bookkeeping."""
 _STORED = frozenset({200, 404})
 """Other responses are errors, which are logged and audited each time."""
 _OF_REQUESTS = tuple(f"consul.{part}." for part in ("api", "client.api"))
@@ -102,12 +104,12 @@ class ResponseCache:
 
     def __call__(self, request: Request) -> HandlerResult | asyncio.Future[HandlerResult]:
         """Answers a request. Returns a future while a server revalidates the stored response."""
-        if request.method != "GET" or request.body:
+        if request.method != "GET" or request.body or not request.target.startswith(CACHED_PATHS):
             return self._handler(request)
         started = time.perf_counter()
         key = self._key(request)
         if (entry := self._cache.get(key)) is None:
-            return self._evaluate(request)
+            return self._evaluate(request, key)
         stored = entry.value
         if isinstance(stored, _Local):
             if (response := self._validate(stored)) is not None:
@@ -120,7 +122,7 @@ class ResponseCache:
             finish = partial(self._finish_revalidation, request, entry, started, future)
             self._agent.reader.revalidate(stored.read, finish)
             return future
-        return self._evaluate(request)
+        return self._evaluate(request, key)
 
     def _key(self, request: Request) -> _Key:
         """The address is part of the RPC, and identifies the client whose share of time a read uses."""
@@ -133,8 +135,9 @@ class ResponseCache:
         """Returns the response with the present contact to the leader; None if it may be outdated."""
         dependencies = stored.dependencies
         response = stored.response
-        contact = self._agent.contact_if_unchanged(dependencies)
-        if contact is None or not dependencies.watch.is_current(dependencies.index):
+        if not dependencies.watch.is_current(dependencies.index):
+            return None
+        if (contact := self._agent.contact_if_unchanged(dependencies)) is None:
             return None
         if 0 < dependencies.request.max_stale_duration_ns < contact[1]:
             return None
@@ -164,17 +167,18 @@ class ResponseCache:
     # -- misses
 
     async def _evaluate_later(self, request: Request, prefetched: Prefetched | None) -> Response:
-        return await complete(self._evaluate(request, prefetched))
+        return await complete(self._evaluate(request, self._key(request), prefetched))
 
-    def _evaluate(self, request: Request, prefetched: Prefetched | None = None) -> HandlerResult:
+    def _evaluate(
+        self, request: Request, key: _Key, prefetched: Prefetched | None = None
+    ) -> HandlerResult:
         """Runs the handler, and stores the response if it can be validated and is likely to be used."""
-        key = self._key(request)
         request.headers_read = set()
         self._cache.discard(key)
         is_wanted = self._cache.admit(key) or prefetched is not None
         is_tagged = is_wanted and not self._agent.counts_calls()
         exchange = Exchange(self._agent.reader if is_tagged else None, prefetched)
-        with exchange, collecting() as dependencies, record_metrics() as counted:
+        with exchange, Dependencies() as dependencies, MetricsRecording() as counted:
             result = self._handler(request)
         if exchange.is_cacheable:
             self._cache.count_miss()
@@ -190,10 +194,7 @@ class ResponseCache:
         self, evaluation: _Evaluation, coming: Coroutine[Any, Any, Response]
     ) -> Response:
         """Waits for a response that is encoded in steps or comes from another server."""
-        with (
-            collecting(evaluation.dependencies) as dependencies,
-            record_metrics(evaluation.counted),
-        ):
+        with evaluation.dependencies as dependencies, evaluation.counted:
             response = await coming
         # With `max_stale`, the local result may have been replaced by the leader's.
         if not (dependencies.are_complete and dependencies.request.max_stale_duration_ns):
@@ -205,7 +206,7 @@ class ResponseCache:
         counted = evaluation.counted
         if response.status not in _STORED or not evaluation.headers_read.issubset(KEYED_HEADERS):
             return
-        if (key_bytes := sum(len(part) for part in key if part)) > KEY_BYTES_MAX:
+        if (key_bytes := sum(map(len, filter(None, key)))) > KEY_BYTES_MAX:
             return
         # The RPC or the watch repeats the key, and a local response has its head twice.
         size = 2 * (key_bytes + len(response.head))

@@ -1,7 +1,7 @@
 """Responses in Consul's form: JSON as Go encodes it, and blocks of headers."""
 
 import hashlib
-import re
+from collections.abc import Iterable
 from urllib.parse import quote
 lazy from html import escape
 
@@ -17,11 +17,11 @@ _KEY_BYTES_MAX = 512
 _NOT_IN_KEY = frozenset({"index", "wait", "token", "pretty"})
 
 
-_CONTACT = re.compile(rb"X-Consul-Knownleader: \w+\r\nX-Consul-Lastcontact: \d+\r\n")
 _META_HEAD = (
     b"%bX-Consul-Index: %d\r\nX-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
-    b"X-Consul-Query-Backend: %b\r\n%b"
+    b"X-Consul-Query-Backend: %b\r\n%b%b"
 )
+_FILTERED_HEAD = b"X-Consul-Results-Filtered-By-Acls: true\r\n"
 
 
 def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
@@ -39,20 +39,21 @@ def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
         b"true" if meta.known_leader else b"false",
         last_contact_ms,
         meta.BACKEND,
-        filtered_head(bool(meta.is_filtered)) + _missing_head(meta),
+        _FILTERED_HEAD if meta.is_filtered else b"",
+        _missing_head(meta.missing_members)
+        if isinstance(meta, CatalogMeta) and meta.missing_members
+        else b"",
     )
 
 
-def _missing_head(meta: QueryMeta) -> bytes:
-    if not isinstance(meta, CatalogMeta) or not meta.missing_members:
-        return b""
-    names = ",".join(quote(name, safe="") for name in meta.missing_members)
+def _missing_head(members: Iterable[str]) -> bytes:
+    names = ",".join(quote(name, safe="") for name in members)
     return b"X-Proconsul-Missing-Datacenters: %b\r\n" % names.encode()
 
 
 def filtered_head(is_filtered: bool) -> bytes:
     """Returns the header which says that ACLs have hidden rows, or nothing."""
-    return b"X-Consul-Results-Filtered-By-Acls: true\r\n" if is_filtered else b""
+    return _FILTERED_HEAD if is_filtered else b""
 
 
 def meta_view(meta: QueryMeta, consistency: str = "") -> dict[str, object]:
@@ -76,8 +77,8 @@ def contact_head(known_leader: bool, last_contact_ns: int) -> bytes:
 
 def without_contact(head: bytes) -> tuple[bytes, bytes] | None:
     """Returns the headers before and after those of `contact_head`; None if `head` has none of these."""
-    found = _CONTACT.search(head)
-    return None if found is None else (head[: found.start()], head[found.end() :])
+    before, found, rest = head.partition(b"X-Consul-Knownleader: ")
+    return (before, rest.split(b"\r\n", 2)[2]) if found else None
 
 
 FAILED_QUERY_HEAD = meta_head(QueryMeta())

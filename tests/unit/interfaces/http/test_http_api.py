@@ -327,7 +327,7 @@ def test_encodings_are_shared_and_never_stale() -> None:
     agent.responses[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(
         nodes=[web_instance()], **META
     )
-    first = get(api, "/v1/health/service/web")
+    first = get(api, "/v1/health/service/web?index=2")
     assert get(api, "/v1/health/service/web?index=3&token=x").body is first.body
     # The same index, but other content: as after a restore.
     agent.responses[methods.HEALTH_SERVICE_NODES] = c.IndexedCheckServiceNodes(

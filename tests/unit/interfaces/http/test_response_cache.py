@@ -26,10 +26,10 @@ from proconsul.interfaces.http import response_cache
 from proconsul.interfaces.http.response_cache import KEY_BYTES_MAX
 from proconsul.reads.cache import ENTRY_FRACTION
 from proconsul.rpc import methods
-from proconsul.rpc.dependencies import collecting
+from proconsul.rpc.dependencies import Dependencies
 from proconsul.settings.limits import Rates
 from proconsul.state.kv import COMMITS_COMPARED_MAX
-from proconsul.telemetry.recording import record_metrics
+from proconsul.telemetry.recording import MetricsRecording
 from tests.support.endpoint_support import registration
 from tests.support.http_in_memory import HttpInMemory, read_request
 
@@ -218,7 +218,7 @@ async def test_memory_is_bounded_and_the_least_recently_used_response_is_evicted
 async def test_work_that_a_request_leaves_behind_changes_nothing_about_its_response() -> None:
     """Tasks have the context of the request that started them."""
     async with _http_with_a_key() as http:
-        with collecting() as dependencies, record_metrics() as counted:
+        with Dependencies() as dependencies, MetricsRecording() as counted:
             assert (
                 http.core.try_rpc(methods.KVS_GET, KeyRequest(datacenter="dc1", key="k"))
                 is not None
