@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from proconsul.runtime.budget import MODERATE_BYTES, Account, ByteBudget
 from proconsul.runtime.clients import BusyError, client
-from proconsul.runtime.scheduler import FairSemaphore, queue_steps
+from proconsul.runtime.scheduler import FairSemaphore, queue_steps, run_steps
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.runtime.sweeper import Sweeper
 from proconsul.util.errors import ProconsulError
@@ -111,9 +111,9 @@ class Encoder:
                 self._store(key, _Entry(value, body), len(body))
             return body
         flight = SingleFlight(partial(self._begin, key, value, rows, encode))
-        _ = flight.start()  # now, so that a refused body does not enter the cache
+        work = flight.start()  # now, so that a refused body does not enter the cache
         self._store(key, _Entry(value, flight), 0)
-        return flight
+        return work.result() if work.done() else flight
 
     def _begin(
         self, key: Hashable, value: object, rows: int, encode: Encode
@@ -131,14 +131,17 @@ class Encoder:
                 if chunks:
                     self._store(key, _Entry(value, chunks), sum(map(len, chunks)))
 
-        task = asyncio.create_task(self._encode_long(encode))
+        # It starts eagerly, so that a body that fits the present loop iteration needs no waiting.
+        task = asyncio.Task(
+            self._encode_long(encode), loop=asyncio.get_running_loop(), eager_start=True
+        )
         task.add_done_callback(finish)
         return task
 
     async def _encode_long(self, encode: Encode) -> Chunks:
         """The size is not known in advance. A body that outgrows the budget starts again in a slot."""
         with suppress(BusyError), Account(self._encoding) as account:
-            return await queue_steps(_collect(encode(), account))
+            return await run_steps(_collect(encode(), account))
         async with self._slots.slot():
             # It gets a flow of its own, or it would starve the client's other work.
             client.set((Encoder, client.get()))

@@ -77,6 +77,13 @@ class Scheduler:
             self._schedule()
         return now < self._deadline
 
+    def first_turn_s(self) -> float:
+        """Returns how long a new computation runs before it is queued.
+
+        That is the rest of the allowance while nothing waits, because queueing costs more than many scans.
+        """
+        return QUANTUM_S if self._flows else max(self._deadline - self.clock(), QUANTUM_S)
+
     def spend(self, seconds: float) -> None:
         """Charges the allowance for work that was started now but runs later, such as a large read."""
         self._deadline -= seconds
@@ -300,7 +307,7 @@ async def run_steps[T](steps: Steps[T], *, internal: bool = False) -> T:
     """
     scheduler = running_scheduler()
     try:
-        _advance(steps, scheduler.clock)
+        _advance(steps, scheduler.clock, scheduler.first_turn_s())
     except StopIteration as done:
         value: T = done.value
         return value
@@ -325,8 +332,9 @@ async def run_in_background[T](steps: Steps[T]) -> T:
 
 def start_steps[T](steps: Steps[T], *, internal: bool = False) -> asyncio.Future[T]:
     """Does the same as `run_steps`, but returns a future. Cancelling it stops the computation."""
+    scheduler = running_scheduler()
     try:
-        _advance(steps, running_scheduler().clock)
+        _advance(steps, scheduler.clock, scheduler.first_turn_s())
     except StopIteration as done:
         result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         result.set_result(done.value)
@@ -357,9 +365,9 @@ def unlimited() -> Iterator[None]:
         budget_s.reset(previous)
 
 
-def _advance(steps: Steps[Any], clock: Callable[[], float]) -> None:
-    """Runs steps for one quantum. Raises `StopIteration` at their end."""
-    until = clock() + QUANTUM_S
+def _advance(steps: Steps[Any], clock: Callable[[], float], seconds: float) -> None:
+    """Runs steps for so long. Raises `StopIteration` at their end."""
+    until = clock() + seconds
     next(steps)
     while clock() < until:
         next(steps)
@@ -397,7 +405,7 @@ class _Computation[T]:
             return
         started = self._scheduler.clock()
         try:
-            _advance(self._steps, self._scheduler.clock)
+            _advance(self._steps, self._scheduler.clock, QUANTUM_S)
         except StopIteration as done:
             self.result.set_result(done.value)
         except Exception as error:  # noqa: BLE001 - raised again in the caller

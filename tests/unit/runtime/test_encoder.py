@@ -11,7 +11,7 @@ from proconsul.runtime import encoder
 from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.encoder import Encoder, join_batches
 from proconsul.runtime.single_flight import SingleFlight
-from tests.support.scheduling import one_step_at_a_time
+from tests.support.scheduling import one_step_at_a_time, use_clock
 
 MIB = 1 << 20
 BATCH = bytes(MIB // 4)
@@ -43,6 +43,25 @@ class _World:
         body = self.encoder.encode(size, rows, partial(self._encode, size), key)
         assert not isinstance(body, bytes)
         return sum(map(len, await body if isinstance(body, SingleFlight) else body))
+
+
+async def test_a_long_body_that_fits_the_loop_iteration_need_not_be_awaited() -> None:
+    use_clock(float)
+    assert Encoder().encode(1, 1000, lambda: iter([b"a", b"b"])) == (b"ab",)
+
+
+@pytest.mark.parametrize(
+    ("size", "is_watched", "runs"),
+    [(10, False, 2), (10, True, 1), (encoder.CHUNK_BYTES + 1, False, 1)],
+)
+async def test_a_small_body_is_cached_only_for_blocking_queries(
+    size: int, is_watched: bool, runs: int
+) -> None:
+    bodies = [bytes(size)] * 2
+    cache = Encoder()
+    for _ in range(2):
+        cache.encode("value", 1, lambda: iter([bodies.pop()]), "key", is_watched=is_watched)
+    assert 2 - len(bodies) == runs
 
 
 async def test_the_memory_does_not_grow_with_the_number_of_clients() -> None:

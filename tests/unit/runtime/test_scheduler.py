@@ -56,6 +56,22 @@ async def test_short_work_does_not_wait_even_on_a_busy_loop(load: Load) -> None:
 
 
 @on_both_loops
+async def test_new_work_uses_the_rest_of_the_allowance_only_while_nothing_waits(load: Load) -> None:
+    steps = int(SLICE_S / 2 / STEP_S)
+    assert running_scheduler().has_time()
+    assert load.start("alone", steps).done()
+    running_scheduler().defer(lambda: None, "other")
+    assert not load.start("second", steps - 1).done()
+
+
+@on_both_loops
+async def test_new_work_does_not_exceed_the_allowance(load: Load) -> None:
+    assert running_scheduler().has_time()
+    load.start("greedy", 1000)
+    assert len(load.order) * STEP_S <= SLICE_S + STEP_S
+
+
+@on_both_loops
 async def test_a_loop_iteration_runs_one_slice_however_much_is_queued(load: Load) -> None:
     results = asyncio.gather(*(load.start(str(number % 20), 30) for number in range(100)))
     while not results.done():
