@@ -76,6 +76,8 @@ def _has_receivers(telemetry: Telemetry) -> bool:
 
 def _allows(telemetry: Telemetry, name: str) -> bool:
     """The longest matching prefix in `prefix_filter` decides, or else `filter_default`."""
+    if not (telemetry.allowed_prefixes or telemetry.blocked_prefixes):
+        return telemetry.filter_default
     rules = ((True, telemetry.allowed_prefixes), (False, telemetry.blocked_prefixes))
     fitting = [
         (len(p), allowed) for allowed, prefixes in rules for p in prefixes if name.startswith(p)

@@ -279,12 +279,14 @@ async def test_reloaded_settings_reach_catalog_and_limits() -> None:
         host, port = server.lan.local().address
         await second.membership.join(f"{host}:{port}", False, "")
         await until(lambda: server.store.catalog.node("c1").value)
+        assert not (await second.self_info(""))["DebugConfig"]["DiscardCheckOutput"]
         second.reconfigure(changed(second.settings, node_meta={"rack": "2"}, discard_output=True))
         second.anti_entropy.trigger_full()
         meta = {"consul-network-segment": "", "consul-version": CONSUL_VERSION, "rack": "2"}
         await until(lambda: _meta(server, "c1") == meta)
         assert (await second.self_info(""))["Meta"] == meta
         assert second.local.discard_output
+        assert (await second.self_info(""))["DebugConfig"]["DiscardCheckOutput"]
         plain.limit.change(0.0, 0)
         request = DCSpecificRequest(datacenter="dc1")
         with pytest.raises(RateExceededError):

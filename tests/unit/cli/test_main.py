@@ -174,7 +174,10 @@ def test_columnize() -> None:
 
 def modules_of(*args: str) -> set[str]:
     """Runs a command in a new process, and returns the modules that it has loaded."""
-    script = "import sys; from proconsul.cli.main import main; main(); print(*sys.modules)"
+    script = (
+        "import os, sys; from proconsul.cli.main import main; main();"
+        "print(*sys.modules, flush=True); os._exit(0)"  # a short command would end with its own status
+    )
     return set(subprocess.check_output([sys.executable, "-c", script, *args], text=True).split())
 
 

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import product
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -147,6 +148,20 @@ async def test_no_cache_confirms_a_consistent_read_without_the_quorum(role: str)
                 statuses = await asyncio.gather(*(get(path + "consistent") for _ in range(3)))
                 assert statuses == [500] * 3, path
                 assert await get(path) == 200
+
+
+@pytest.mark.parametrize("role", ["server", "client"])
+async def test_a_consistent_read_of_a_changed_key_asks_the_quorum_once(
+    monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    async with _http_api(role) as (server, get):
+        for _ in range(REPEATS):
+            assert await get("kv/a?consistent") == 200
+        await call(server, "KVS.Apply", op="set", dir_ent=DirEntry.of("a", b"new"))
+        verify = AsyncMock(wraps=server.raft.verify_leader)
+        monkeypatch.setattr(server.raft, "verify_leader", verify)
+        assert await get("kv/a?consistent") == 200
+        assert verify.await_count == 1
 
 
 @pytest.mark.parametrize("role", ["server", "client"])

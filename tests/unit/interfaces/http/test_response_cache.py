@@ -58,6 +58,15 @@ async def test_a_response_is_cached_when_its_request_comes_for_the_second_time()
         assert (again.status, again.head, again.body) == (200, first.head, first.body)
 
 
+def test_only_the_services_behind_the_cached_paths_have_cacheable_methods() -> None:
+    """The responses of another service would never be stored."""
+    services = {
+        name.partition(".")[0] for name, each in methods.METHODS.items() if each.is_cacheable
+    }
+    paths = {f"/v1/{service.lower().replace('kvs', 'kv')}/".encode() for service in services}
+    assert paths == set(response_cache.CACHED_PATHS)
+
+
 def _register(service: str, status: str = PASSING) -> Callable[[HttpInMemory], None]:
     check = HealthCheck(node=service, check_id="up", status=status, service_id=service)
     instance = NodeService(id=service, service=service)

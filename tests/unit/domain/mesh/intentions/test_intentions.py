@@ -1,5 +1,6 @@
 """Intentions: precedence, what matches, what is valid, the hash."""
 
+import uuid
 from copy import replace
 from typing import override
 
@@ -9,6 +10,7 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import decode, encode
 from proconsul.domain.kv.session import id_problem
 from proconsul.domain.mesh.call.access import CalledSide, Caller, Enforcer, Policy, decide
+from proconsul.domain.mesh.intentions.entries import source_id
 from proconsul.domain.mesh.intentions.types import (
     Intention,
     InvalidIntentionError,
@@ -145,3 +147,9 @@ def test_permissions() -> None:
 def test_ids_that_cannot_be_looked_up(text: str, problem: str) -> None:
     assert problem in str(id_problem(text))
     assert id_problem("00000000-0000-0000-0000-000000000000") is None
+
+
+def test_the_id_of_a_source_is_a_uuid_of_version_5() -> None:
+    namespace = uuid.UUID("5f0c1e52-7b0d-4c56-9a53-1d6f3b8e2a47")
+    for name in ("wéb", "*", *map(str, range(100))):
+        assert source_id(name, "DB") == str(uuid.uuid5(namespace, ascii((name, "db"))))
