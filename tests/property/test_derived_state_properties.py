@@ -17,7 +17,7 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import intentions_of, merged, source_id
 from proconsul.state import config_entries, intentions
-from proconsul.state.catalog.likeness import GROUPS_MAX, likeness, representatives
+from proconsul.state.catalog.likeness import GROUPS_MAX, likeness, representatives, thinned_service
 from proconsul.state.catalog.nodes import delete_node, ensure_node
 from proconsul.state.catalog.services import delete_services, ensure_service
 from proconsul.state.errors import StateError
@@ -102,6 +102,9 @@ def _check_tags(store: Store) -> None:
     chosen = [[key for key in group if key != ("m", "a")] for group in groups.values()]
     firsts = representatives(store.tables, chain.from_iterable(chosen))
     assert sorted(firsts) == sorted(map(min, filter(None, chosen)))
+    for name, instances in store.tables.service_names.items():
+        expected = representatives(store.tables, instances)
+        assert sorted(thinned_service(store.tables, name)) == sorted(expected)
     listed = run_to_completion(store.catalog.services()).value
     assert list(listed.items()) == [(name, sorted(tags[name])) for name in sorted(tags)]
 

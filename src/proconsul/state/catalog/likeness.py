@@ -5,6 +5,7 @@ Thousands of instances of a service usually form one group, so these queries nee
 
 import sys
 from collections.abc import Iterable
+from itertools import islice
 
 from proconsul.domain.catalog.types import NodeService
 from proconsul.state.tables import InstanceKey, Likeness, Tables
@@ -20,6 +21,24 @@ def likeness(row: NodeService) -> Likeness:
     )
     calls = (row.proxy.destination_service_name, upstreams) if upstreams else None
     return sys.intern(row.service), tuple(row.tags or ()), calls
+
+
+def thinned_service(t: Tables, name: str) -> Iterable[InstanceKey]:
+    """Returns instances of a service that include the first of each group. `name` is in lower case.
+
+    A group never spans two services, so the sizes of the groups tell when all of them are found.
+    """
+    instances = t.service_names.get(name, {})
+    rows = (t.services[node][service_id] for node, service_id in islice(instances, GROUPS_MAX))
+    groups: dict[Likeness, dict[InstanceKey, None]] = {}
+    covered = 0
+    for key in map(likeness, rows):
+        if key not in groups:
+            groups[key] = t.alike_instances[key]
+            covered += len(groups[key])
+        if covered == len(instances):
+            return list(map(min, groups.values()))
+    return instances
 
 
 def representatives(t: Tables, keys: Iterable[InstanceKey]) -> list[InstanceKey]:

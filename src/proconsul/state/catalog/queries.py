@@ -22,7 +22,7 @@ from proconsul.domain.catalog.types import (
     service_node,
 )
 from proconsul.state.catalog.indexes import kind_index, service_index
-from proconsul.state.catalog.likeness import representatives
+from proconsul.state.catalog.likeness import representatives, thinned_service
 from proconsul.state.catalog.lookup import ServiceLookup
 from proconsul.state.catalog.results import (
     by_node,
@@ -315,8 +315,12 @@ class CatalogQueries:
         """
         t = self._tables()
         index, watch = self._index_and_watch((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
+        wanted = set(map(go_lower, names))
+        # Each service may cost a few hundred microseconds here, and a topology names only one.
+        is_thinned = related_to and may_thin_out and len(wanted) == 1
         groups: list[Iterable[InstanceKey]] = [
-            t.service_names.get(name, ()) for name in set(map(go_lower, names))
+            thinned_service(t, name) if is_thinned else t.service_names.get(name, ())
+            for name in wanted
         ]
         if related_to:
             groups.append(t.connect_names.get(go_lower(related_to), ()))
