@@ -213,8 +213,6 @@ class ServerContext:
 
     def contact(self) -> tuple[bool, int]:
         """Returns whether the state follows a leader, and its age in nanoseconds (0 on the leader)."""
-        if self._raft.is_leader:
-            return True, 0
         age_s = self._raft.state_age_s or 0.0
         # A stalled follower still hears its leader, but its state does not follow.
         is_lost = self.stall.reason and age_s > STALL_S

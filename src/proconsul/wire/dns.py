@@ -11,11 +11,12 @@ as long for an answer. Answers of recursors are passed on whole, so unknown type
 import re
 import struct
 from collections.abc import Iterable, Sequence
+from copy import replace
 from itertools import chain
 from typing import NamedTuple
 
 from msgspec import Struct
-from msgspec.structs import astuple, replace
+from msgspec.structs import astuple
 
 from proconsul.util.errors import WireError
 

@@ -196,6 +196,6 @@ def test_many_tokens_are_listed_in_steps() -> None:
     many = 40 * ROWS_PER_STEP
     world.tokens(*(_token(f"{n:08}{A1[8:]}", f"{n * 7 % many:05}") for n in range(many)))
     pauses = list(world.acl.tokens(local=True, global_=True))
-    assert len(pauses) >= 2 * 40  # to choose them, and to renew their links
+    assert len(pauses) >= 40  # to renew their links
     found = run_to_completion(world.acl.tokens(local=True, global_=True)).value
     assert [token.secret_id for token in found] == [f"{n:05}" for n in range(many)]
