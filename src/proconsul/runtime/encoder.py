@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from proconsul.runtime.budget import MODERATE_BYTES, Account, ByteBudget
 from proconsul.runtime.clients import BusyError, client
-from proconsul.runtime.scheduler import FairSemaphore, queue_steps
+from proconsul.runtime.scheduler import FairSemaphore, queue_steps, run_steps
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.runtime.sweeper import Sweeper
 from proconsul.util.errors import ProconsulError
@@ -88,22 +88,32 @@ class Encoder:
         self._encoding = ByteBudget[Hashable](ENCODING_BYTES_MAX)
         self._slots = FairSemaphore(SLOTS, of_client=SLOTS_OF_CLIENT)
 
-    def encode(self, value: object, rows: int, encode: Encode, key: Hashable = None) -> Body:
+    def encode(
+        self,
+        value: object,
+        rows: int,
+        encode: Encode,
+        key: Hashable = None,
+        *,
+        is_watched: bool = True,
+    ) -> Body:
         """Returns the body for `value`, which has `rows` rows. Raises `BusyError`, also when it is awaited.
 
         With a `key`, the body is cached, and `value` must never change. An entry is used only for an equal
         value, so the key need not tell tokens or states apart. Comparing rows mostly compares pointers.
+        A body within one chunk is worth caching only if it `is_watched`, as many may then wake together.
         """
         if (entry := self._entries.get(key)) and (entry.value is value or entry.value == value):
             self._entries.move_to_end(key)
             return entry.body
         if rows <= SHORT_ROWS and (body := _join_short(encode())) is not None:
-            self._store(key, _Entry(value, body), len(body))
+            if is_watched or len(body) > CHUNK_BYTES:
+                self._store(key, _Entry(value, body), len(body))
             return body
         flight = SingleFlight(partial(self._begin, key, value, rows, encode))
-        _ = flight.start()  # now, so that a refused body does not enter the cache
+        work = flight.start()  # now, so that a refused body does not enter the cache
         self._store(key, _Entry(value, flight), 0)
-        return flight
+        return work.result() if work.done() else flight
 
     def _begin(
         self, key: Hashable, value: object, rows: int, encode: Encode
@@ -121,14 +131,17 @@ class Encoder:
                 if chunks:
                     self._store(key, _Entry(value, chunks), sum(map(len, chunks)))
 
-        task = asyncio.create_task(self._encode_long(encode))
+        # It starts eagerly, so that a body that fits the present loop iteration needs no waiting.
+        task = asyncio.Task(
+            self._encode_long(encode), loop=asyncio.get_running_loop(), eager_start=True
+        )
         task.add_done_callback(finish)
         return task
 
     async def _encode_long(self, encode: Encode) -> Chunks:
         """The size is not known in advance. A body that outgrows the budget starts again in a slot."""
         with suppress(BusyError), Account(self._encoding) as account:
-            return await queue_steps(_collect(encode(), account))
+            return await run_steps(_collect(encode(), account))
         async with self._slots.slot():
             # It gets a flow of its own, or it would starve the client's other work.
             client.set((Encoder, client.get()))
