@@ -27,9 +27,8 @@ def nesting_of(value: object) -> Nesting:
         level = []
         for container in filter(None, containers):
             level += container.values() if isinstance(container, dict) else container
-        items += sum(
-            max(MAP_VALUES_MIN - len(row), 0) for row in containers if isinstance(row, dict)
-        )
+        sizes = [len(row) for row in containers if isinstance(row, dict)]
+        items += sum([MAP_VALUES_MIN - size for size in sizes if size < MAP_VALUES_MIN])
         levels = levels + 1
         items = items + len(level)
     return Nesting(levels, items)

@@ -7,8 +7,9 @@ Upper and lower case in names are equal. As in Consul's `UnmarshalJSON` methods,
 accept snake_case. Durations are text ("10s") or nanoseconds. The errors are Go's.
 """
 
+from collections.abc import Callable, Iterable
 from copy import replace
-from functools import cache
+from functools import cache, lru_cache, partial
 from typing import Any, get_args, get_origin
 
 import msgspec
@@ -43,8 +44,18 @@ from proconsul.domain.golang.parse import (
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.unsupported import names_other_tenant
 
-type _Field = tuple[str, Any, str, type | None]
-"""The attribute, its type, its name for error texts, and the type of JSON values that need no conversion."""
+type _Converter = Callable[[Any, str], Any]
+"""Converts a JSON value other than null. It also gets the name of its field for error texts."""
+
+
+class _Field(msgspec.Struct, frozen=True):
+    name: str
+    go_name: str
+    convert: _Converter
+    plain_type: type | None
+    """The type of JSON values that need no conversion. Most fields have one."""
+    names_tenant: bool
+
 
 _IGNORED: dict[type, frozenset[str]] = {
     ACLTemplatedPolicy: frozenset({"templateid"}),
@@ -70,8 +81,6 @@ _GO_TYPES = {
     Int64: "int",
     Uint64: "uint64",
 }
-_UNCHANGED = (str, bool)
-"""Values of these types need no conversion and no check. Most fields have such a type."""
 
 
 def decode_struct[T](value: Any, type_: type[T], where: str = "") -> T:
@@ -83,17 +92,16 @@ def decode_struct[T](value: Any, type_: type[T], where: str = "") -> T:
     fields = _fields(type_)  # type: ignore[arg-type]  # mypy does not know that classes are hashable
     kwargs: dict[str, Any] = {}
     for key, item in value.items():
-        found = fields.get(key.lower())
-        if found is None or names_other_tenant(key, item):
+        field = fields.get(key.lower())
+        if field is None or (field.names_tenant and names_other_tenant(key, item)):
             if key.lower() in _IGNORED.get(type_, ()) or is_unset(key, item):
                 continue
             raise unknown_field(key)
-        name, annotation, shown, plain_type = found
         kind: object = type(item)
-        if kind is plain_type and (kind is not int or 0 <= item < 1 << _INT_BITS):
-            kwargs[name] = item
+        if kind is field.plain_type and (kind is not int or 0 <= item < 1 << _INT_BITS):
+            kwargs[field.name] = item
         elif item is not None:
-            kwargs[name] = _value(item, annotation, _field_path(type_, where, shown), name)
+            kwargs[field.name] = field.convert(item, _field_path(type_, where, field.go_name))
     if type_ is NodeService and (connect := kwargs.get("connect")) and connect.sidecar_service:
         sidecar = decode_struct(connect.sidecar_service, ServiceBody)
         kwargs["connect"] = ServiceConnect(connect.native, sidecar.as_stored())
@@ -120,6 +128,7 @@ def _go_struct_name(struct: type) -> str:
     return getattr(struct, "GO_NAME", struct.__name__)
 
 
+@lru_cache(maxsize=1024)
 def _field_path(type_: type, where: str, field: str) -> str:
     """Returns a field's name as Go's errors show it. `where` is the path of the enclosing struct."""
     if type_ in _OWN_DECODER:
@@ -138,7 +147,13 @@ def _fields(type_: type) -> dict[str, _Field]:
     """Returns the fields by their JSON names in lower case."""
     table: dict[str, _Field] = {}
     for field in untagged(type_, Tag.KEPT):
-        entry = (field.name, field.type, field.encode_name, _plain_type(field.type))
+        entry = _Field(
+            name=field.name,
+            go_name=field.encode_name,
+            convert=_converter(field.type, field.name),
+            plain_type=_plain_type(non_optional(field.type)),
+            names_tenant=names_other_tenant(field.encode_name, "other"),
+        )
         table[field.encode_name.lower()] = entry
         if Tag.SNAKE_CASE in field.tags:
             table[field.name.removesuffix("_ns")] = table[field.config_name] = entry
@@ -149,35 +164,43 @@ def _plain_type(annotation: Any) -> type | None:
     """Returns the type of JSON values that a field accepts without conversion, or None."""
     if annotation in _RANGES:
         return int
-    return annotation if annotation in _UNCHANGED else None
+    return annotation if annotation in (str, bool) else None
 
 
-def _value(value: Any, annotation: Any, shown: str, name: str) -> Any:
-    """Converts the value of a field or an item, of any type."""
-    if type(value) is annotation and annotation in _UNCHANGED:
-        return value
-    if value is None:
-        return zero_value(annotation)
+def _converter(annotation: Any, name: str = "") -> _Converter:
+    """Returns the converter for the field `name`, or for an item of a list or a map."""
+    type_ = non_optional(annotation)
     if name.endswith("_ns"):
-        return _duration(value)
-    annotation = non_optional(annotation)
-    if annotation is Any:
-        return with_floats(value)
-    if isinstance(value, list) and get_origin(annotation) is list:
-        inner = get_args(annotation)[0]
-        return [_value(item, inner, shown, "") for item in value]
-    if isinstance(value, dict):
-        if name == "sidecar_service":
-            return value  # a definition, which is decoded later with its own types
-        if isinstance(annotation, type) and issubclass(annotation, msgspec.Struct):
-            return decode_struct(value, annotation, shown)
-        if get_origin(annotation) is dict:
-            inner = get_args(annotation)[1]
-            return {key: _value(item, inner, shown, "") for key, item in value.items()}
-    return _scalar(value, annotation, shown)
+        return lambda value, _: _duration(value)
+    if type_ is Any:
+        return lambda value, _: with_floats(value)
+    if name == "sidecar_service":  # a definition, which is decoded later with its own types
+        return partial(_nested, type_, dict, lambda value, _: value)
+    if isinstance(type_, type) and issubclass(type_, msgspec.Struct):
+        return partial(
+            _nested, type_, dict, lambda value, shown: decode_struct(value, type_, shown)
+        )
+    if (container := get_origin(type_)) not in (list, dict):
+        return partial(_scalar, type_)
+    inner = get_args(type_)[-1]
+    convert = _converter(inner)
+
+    def convert_list(items: Iterable[Any], shown: str) -> list[Any]:
+        return [zero_value(inner) if item is None else convert(item, shown) for item in items]
+
+    def convert_map(items: dict[str, Any], shown: str) -> dict[str, Any]:
+        return dict(zip(items, convert_list(items.values(), shown), strict=True))
+
+    return partial(_nested, type_, container, convert_list if container is list else convert_map)
 
 
-def _scalar(value: Any, annotation: Any, shown: str) -> Any:
+def _nested(annotation: Any, container: type, convert: _Converter, value: Any, shown: str) -> Any:
+    if not isinstance(value, container):
+        raise type_mismatch(value, shown, _go_type(annotation))
+    return convert(value, shown)
+
+
+def _scalar(annotation: Any, value: Any, shown: str) -> Any:
     """Converts a scalar, or reports a list or map in the wrong place."""
     is_number = type(value) in (int, float)
     if is_number and annotation is float:
@@ -234,8 +257,8 @@ def decode_service_definition(value: Any) -> ServiceDefinition:
             raise unknown_field(key)
         if item is None:
             continue
-        name, annotation = found
-        converted = _value(item, annotation, f".{key[:1].upper()}{key[1:]}", name)
+        name, convert = found
+        converted = convert(item, f".{key[:1].upper()}{key[1:]}")
         if name == "check":
             # Configuration tools often write an empty check, which is ignored.
             checks[:0] = [converted] if converted != CheckType() else []
@@ -258,10 +281,11 @@ def decode_service_definition(value: Any) -> ServiceDefinition:
     return ServiceDefinition(service=service, checks=tuple(checks), token=token)
 
 
-def _service_fields() -> dict[str, tuple[str, Any]]:
-    """Returns the attribute and the type for each key of a registration, in lower case."""
-    table = {key: field[:2] for key, field in _fields(ServiceBody).items()}
-    return table | {"name": ("service", str), "checks": ("checks", list[CheckType])}
+def _service_fields() -> dict[str, tuple[str, _Converter]]:
+    """Returns the attribute and its converter for each key of a registration, in lower case."""
+    table = {key: (field.name, field.convert) for key, field in _fields(ServiceBody).items()}
+    checks = _converter(list[CheckType])
+    return table | {"name": ("service", _converter(str)), "checks": ("checks", checks)}
 
 
 _SERVICE_FIELDS = _service_fields()
