@@ -81,7 +81,7 @@ def apply(tx: Transaction, ops: list[TxnOp]) -> TxnOutcome:
 
 
 def _dispatch(tx: Transaction, op: TxnOp) -> Results:
-    if tx.t.rules.validates_keys_on_lookup and not all(_names(op)):
+    if not all(_names(op)) and tx.t.rules.validates_keys_on_lookup:
         raise StateError("failed lookup: index error: object is missing a value for this index")
     if op.kv is not None:
         if tx.t.shared_prefixes and writes(op):

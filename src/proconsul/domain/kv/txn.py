@@ -16,6 +16,13 @@ _KV_VERBS = _KV_WRITES | {
     "get", "get-or-empty", "get-tree", "check-session", "check-index", "check-not-exists",
 }  # fmt: skip
 _CATALOG_VERBS = frozenset({"get", "set", "cas", "delete", "delete-cas"})
+_VERBS_OF_PARTS = (
+    ("KV", _KV_VERBS),
+    ("Node", _CATALOG_VERBS),
+    ("Service", _CATALOG_VERBS),
+    ("Check", _CATALOG_VERBS),
+    ("Session", frozenset({"delete"})),
+)
 
 
 class TxnKVOp(GoStruct, frozen=True, gc=False):
@@ -70,16 +77,10 @@ def verb_problems(op: TxnOp) -> Iterator[str]:
 
     Such an operation must not reach the log. Consul 2.0.4 takes it for one of a later release, and stops.
     """
-    parts = (
-        ("KV", op.kv, _KV_VERBS),
-        ("Node", op.node, _CATALOG_VERBS),
-        ("Service", op.service, _CATALOG_VERBS),
-        ("Check", op.check, _CATALOG_VERBS),
-        ("Session", op.session, {"delete"}),
-    )
-    if is_nil(op.intention) and not any(part for _, part, _ in parts):
+    parts = op.kv, op.node, op.service, op.check, op.session
+    if not any(parts) and is_nil(op.intention):
         yield "no operation specified"
-    for name, part, verbs in parts:
+    for part, (name, verbs) in zip(parts, _VERBS_OF_PARTS, strict=True):
         if part and part.verb not in verbs:
             yield f'unknown {name} verb "{part.verb}"'
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.base import GoStruct, Uint64, raw_bytes
 from proconsul.domain.catalog.addresses import service_address_problem
+from proconsul.domain.catalog.bounds import ROW_BYTES_MAX
 from proconsul.domain.catalog.types import HealthCheck, Node, NodeService, Weights
 from proconsul.domain.codec.json_view import json_struct
 from proconsul.domain.errors import OutcomeUnknownError
@@ -185,11 +186,17 @@ def _view(out: TxnResponse | TxnReadResponse) -> dict[str, Any]:
     results = out.results
     errors = out.errors
     return {
-        "Results": None if results is None else Rows(results, _result),
+        "Results": None if results is None else Rows(results, _result, _size),
         "Errors": None
         if not errors
         else [{"OpIndex": error.op_index, "What": error.what} for error in errors],
     }
+
+
+def _size(result: TxnResult) -> int:
+    """Rows of the catalog are not measured, so they count as large."""
+    row = result.kv
+    return len(row.key) + len(row.raw_value) + len(row.session) if row else ROW_BYTES_MAX
 
 
 def _result(result: TxnResult) -> dict[str, Any]:

@@ -5,7 +5,7 @@ Writes to the catalog get the same checks and defaults as registrations.
 
 from collections.abc import Iterable
 from contextlib import nullcontext
-from itertools import accumulate
+from itertools import accumulate, islice
 
 from msgspec.structs import replace
 
@@ -123,12 +123,12 @@ class Txn:
             # Leaders write intentions to Raft directly. Consul accepts them here without checking any
             # permissions.
             raise RequestError("intentions cannot be changed in a transaction")
-        rows = (
-            op.node and op.node.node,
-            op.service and op.service.service,
-            op.check and op.check.check,
+        peers = (
+            op.node and op.node.node.peer_name,
+            op.service and op.service.service.peer_name,
+            op.check and op.check.check.peer_name,
         )
-        if any(row and row.peer_name for row in rows):  # the permissions are those for our own rows
+        if any(peers):  # the permissions are those for our own rows
             raise RequestError(
                 "a transaction cannot name rows with a PeerName: read them with ?peer="
             )
@@ -249,7 +249,7 @@ def _for_caller(results: Results, ops: Iterable[TxnOp]) -> Results:
     remaining = iter(results)
     reduced: Results = []
     for op in filter(_has_result, ops):
-        result, *_ = (next(remaining) for _ in _steps(op))
+        result, *_ = islice(remaining, len(_steps(op)))
         if op.kv and op.kv.verb == kv.KV_GET_OR_EMPTY:
             assert isinstance(result, TreeResult)
             key = op.kv.dir_ent.key
@@ -306,12 +306,11 @@ def _allowed(results: Results, authorizer: Authorizer, done: str = "") -> Steps[
     """Returns the results that the caller may see. In an error, `done` says that writes were applied."""
     shown: list[TxnResult] = []
     for result in results:
-        found = (
-            (yield from map_rows(result.rows.values(), lambda row: TxnResult(kv=row)))
-            if isinstance(result, TreeResult)
-            else [result]
-        )
-        shown += yield from filter_rows(found, lambda row: _shown(row, authorizer))
+        if isinstance(result, TreeResult):
+            found = yield from map_rows(result.rows.values(), lambda row: TxnResult(kv=row))
+            shown += yield from filter_rows(found, lambda row: _shown(row, authorizer))
+        elif _shown(result, authorizer):
+            shown.append(result)
     if len(results) > 1 and _repeated_bytes(shown) > REPEATED_BYTES_MAX:
         raise RequestError(
             f"the transaction {done}reads more than {REPEATED_BYTES_MAX} bytes of values twice: "
