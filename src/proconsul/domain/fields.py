@@ -98,11 +98,8 @@ class Field(NamedTuple):
     needs: Capability
     has_default: bool
     """True also if a factory makes the default."""
-
-    @property
-    def is_later(self) -> bool:
-        """True if Consul 1.8 lacks the field. Files in the data directory then omit its default value."""
-        return not CONSUL_1_8.has(self.needs)
+    is_later: bool
+    """True if Consul 1.8 lacks the field. Files in the data directory then omit its default value."""
 
     @property
     def config_name(self) -> str:
@@ -150,6 +147,7 @@ def _read_field(field: msgspec.structs.FieldInfo, common: Tag) -> Field:
         annotation=annotation,
         needs=needs,
         has_default=not field.required,
+        is_later=not CONSUL_1_8.has(needs),
     )
 
 

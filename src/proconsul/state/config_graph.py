@@ -6,7 +6,7 @@ protocol than its listener's (`validateProposedConfigEntryInGraph` in `agent/con
 """
 
 from collections.abc import Callable
-from functools import cache, partial
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -137,7 +137,7 @@ def compiled(service: str, entries: ChainEntries) -> tuple[str, str]:
 
 def checked_graph(service: str, entries: ChainEntries, partition: str = "") -> Graph:
     """Returns a service's graph, not yet assembled, as Consul's state machine sees it."""
-    loaded = cache(partial(loaded_resolvers, service, entries))
+    loaded = partial(loaded_resolvers, service, entries)
     return Graph(service, _DATACENTER, entries, partition=partition, loaded=loaded)
 
 

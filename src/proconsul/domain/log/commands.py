@@ -172,7 +172,7 @@ def _check_names(entry: ConfigEntry) -> None:
 
 def adapt_command(request: Any, rules: RuleSet, servers: Callable[[], ServerSet]) -> Any:
     """Returns a request in the form that has the same effect on all servers in Raft."""
-    if isinstance(request, acl.ACLPolicyBatchSetRequest | acl.ACLPolicyBatchDeleteRequest):
+    if isinstance(request, (acl.ACLPolicyBatchSetRequest, acl.ACLPolicyBatchDeleteRequest)):
         is_current = rules.has_read_only_policy or servers().need_current_rules()
         return builtin.with_rules(
             request, builtin.CURRENT_RULES if is_current else builtin.RULES_1_8
@@ -241,8 +241,8 @@ def _check_32_bits(value: object) -> None:
         numbers = (value.max_failures, value.enforcing_consecutive_5xx, value.max_ejection_percent)
         if any((number or 0) >> 32 for number in numbers):
             raise WireError("PassiveHealthCheck: a number is larger than 4294967295")
-    elif isinstance(value, GoStruct | list):
-        for item in value if isinstance(value, list) else astuple(value):
+    elif isinstance(value, (GoStruct, list)):
+        for item in filter(None, value if isinstance(value, list) else astuple(value)):
             _check_32_bits(item)
 
 

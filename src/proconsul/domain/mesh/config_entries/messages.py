@@ -124,6 +124,17 @@ class _RequestBody(msgspec.Struct, frozen=True):
     ProtectsExports: bool | UnsetType = UNSET
 
 
+class _Request(msgspec.Struct, frozen=True, array_like=True):
+    kind: Raw
+    body: _RequestBody
+
+
+def _read_request(data: bytes | memoryview) -> tuple[str, _RequestBody]:
+    """Returns the kind and the body, which it decodes together as a list. Raises `WireError`."""
+    request = decode(b"\x92" + view_of(data), _Request)
+    return str(view_of(request.kind), "utf-8", "surrogateescape"), request.body
+
+
 class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     """A request to write or delete `entry`. It is also the command in the log."""
 
@@ -150,9 +161,7 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     @classmethod
     @override
     def from_wire(cls, data: bytes | memoryview) -> Self:
-        values = _Values(data)
-        kind = values.string()
-        body = decode(values.raw(), _RequestBody)
+        kind, body = _read_request(data)
         if kind in unsupported.KINDS:  # they can only be deleted
             head = decode(_struct(body.Entry), c.ConfigEntry)
             entry = to_delete(kind, head.name, head.modify_index)
@@ -182,17 +191,13 @@ def open_request(data: bytes | memoryview) -> tuple[str, str, bytes]:
 
     The kind may be one that only later versions know. Raises `WireError`.
     """
-    values = _Values(data)
-    kind = values.string()
-    body = decode(values.raw(), _RequestBody)
+    kind, body = _read_request(data)
     return body.Op, kind, _struct(body.Entry)
 
 
 def protects_exports(data: bytes) -> bool | UnsetType:
     """Returns that field of an encoded request. Consul and our builds without peering do not set it."""
-    values = _Values(data)
-    values.string()
-    return decode(values.raw(), _RequestBody).ProtectsExports
+    return _read_request(data)[1].ProtectsExports
 
 
 def count_request_values(data: bytes) -> int:

@@ -8,6 +8,7 @@ fail. `compile` creates the API's response from the graph.
 
 import sys
 from collections.abc import Callable, Container, Iterator, Sequence
+from functools import cached_property
 
 from msgspec import UNSET
 
@@ -156,6 +157,10 @@ class Graph:
         """The protocol of all services in the chain."""
         self.is_reduced = False
         """True if `plain` has omitted something."""
+
+    @cached_property
+    def _loaded_resolvers(self) -> Container[str]:
+        return self._loaded() if self._loaded else ()
 
     def assemble(self) -> GraphNode:
         """Adds all nodes and returns the first. Raises `ChainError`."""
@@ -312,7 +317,7 @@ class Graph:
                 return self._resolvers[target.id]
             if not target.peer:  # local entries do not describe the service of a peer
                 self._record_protocol(target.service)
-            applies = not target.peer or (self._loaded and target.service in self._loaded())
+            applies = not target.peer or target.service in self._loaded_resolvers
             resolver = self._entries.resolver(target.service) if applies else None
             onward = None if resolver is None else self._onward(target, resolver)
             if onward is None:
