@@ -22,8 +22,8 @@ from weakref import WeakKeyDictionary
 from proconsul.runtime.clients import PoolFullError
 from proconsul.runtime.scheduler import FairSemaphore
 
-IDLE_S = 1.0
-"""A thread exits after this time without calls."""
+IDLE_S = 30.0
+"""A thread exits after this time without calls. Starting one costs a fifth of a small write."""
 COMPUTING_MAX = 2
 """The threads of `compute`. Each busy one competes with the event loops for the GIL."""
 

@@ -40,7 +40,7 @@ async def test_the_loop_ends_without_its_threads() -> None:
     release = threading.Event()
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.01):
-            await WorkerPool("abandoned", 1).run(release.wait)
+            await WorkerPool("abandoned", 1, idle_s=0).run(release.wait)
     (thread,) = (each for each in threading.enumerate() if each.name == "abandoned")
     release.set()
     thread.join(10)
