@@ -1,6 +1,7 @@
 """Finds the servers among the members of a gossip pool."""
 
 from collections.abc import Iterable
+from functools import lru_cache
 
 from proconsul.cluster.server_meta import ServerMeta, parse_server
 from proconsul.gossip.core.serf import Member, MemberStatus
@@ -9,7 +10,14 @@ from proconsul.util.gocase import go_lower
 
 def server_of(member: Member) -> ServerMeta | None:
     """Returns the server data of a member; None if it is not a server."""
-    return parse_server(member.name, member.address[0], member.tags)
+    if member.tags.get("role") != "consul":
+        return None
+    return _parse(member.name, member.address[0], tuple(member.tags.items()))
+
+
+@lru_cache(maxsize=1024)  # Most writes ask for the capabilities of all servers in Raft.
+def _parse(name: str, address: str, tags: tuple[tuple[str, str], ...]) -> ServerMeta | None:
+    return parse_server(name, address, dict(tags))
 
 
 def servers_of(members: Iterable[Member]) -> list[tuple[Member, ServerMeta]]:

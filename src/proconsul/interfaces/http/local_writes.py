@@ -17,8 +17,8 @@ def shield_local_writes(
     """Returns a handler that completes each PUT below `/v1/agent/`, even if its client disconnects."""
 
     def shielded(request: Request) -> HandlerResult:
-        # Keys are ruled out first, to save the most frequent write from being parsed twice.
-        if request.method == "PUT" and not request.target.startswith(b"/v1/kv/"):
+        # Most writes are ruled out first, so that they are not parsed twice. Any letter may be escaped.
+        if request.method == "PUT" and (b"agent" in request.target or b"%" in request.target):
             req = api.locate(request)
             if req is not None and req.path.startswith("/v1/agent/"):
                 return shield.run(lambda: complete(handler(request)), request.peer[0])

@@ -258,19 +258,24 @@ class Tokens:
             except StateError as error:
                 raise RequestError(f"Failed acl token lookup by accessor: {error}") from error
         is_new = create or not token.accessor_id
+        given = token
         token = self._checked(self._created(token) if is_new else self._updated(token))
-        require_unchanged(self._rows.token_by_accessor(token.accessor_id).value, cas)
+        self._require_unchanged(token, cas)
         await machine_tokens.before_write(self._context, token, original)
         await people.note_token(self._context, token)
         await self._context.settled(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
-        # Meanwhile, another write may have taken its IDs, or changed or deleted it.
-        if is_new:
+        # Meanwhile, another write may have changed or deleted it, or taken IDs that its caller chose.
+        if not is_new:
+            self._updated(token)
+        elif given.accessor_id or given.secret_id:
             token_id(self._rows, token.accessor_id, "AccessorID")
             token_id(self._rows, token.secret_id, "SecretID")
-        else:
-            self._updated(token)
-        require_unchanged(self._rows.token_by_accessor(token.accessor_id).value, cas)
+        self._require_unchanged(token, cas)
         return await self._store(token)
+
+    def _require_unchanged(self, token: t.ACLToken, cas: int | UnsetType) -> None:
+        if cas is not UNSET:
+            require_unchanged(self._rows.token_by_accessor(token.accessor_id).value, cas)
 
     async def issue(self, token: t.ACLToken, auth_method: str) -> t.ACLToken:
         """Creates the token of a login. The caller has checked that this datacenter may write it."""

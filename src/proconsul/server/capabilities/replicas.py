@@ -66,7 +66,8 @@ class ReplicaTracker:
     def current(self) -> ServerSet:
         """Returns all servers that get the log, including failed ones and those without a vote."""
         peers = self._raft.configuration()[0].servers
-        known = {server.id: server for server in self._servers_for(peers)}
+        has_others = any(peer.id != self._identity.node_id for peer in peers)
+        known = {server.id: server for server in self._servers_for(peers)} if has_others else {}
         replicas = [self._replica(peer, known) for peer in peers]
         if self.joining is not None:
             replicas.append(self.joining.replica)
