@@ -41,6 +41,8 @@ def rename_aside(path: Path, infix: str) -> Path:
 
 def make_directory(path: Path, mode: int = 0o700) -> None:
     """Creates a directory and its missing parents durably. `mode` applies only to the last one."""
+    if path.is_dir():
+        return
     missing = [folder for folder in (path, *path.parents) if not folder.exists()]
     path.mkdir(mode, parents=True, exist_ok=True)
     for made in missing:

@@ -85,11 +85,11 @@ class Registration:
         try:
             fill(self)
             for path in self._paths:
-                _beside(path).replace(path)
+                os.replace(_beside(path), path)
         except OSError as error:
             for path in self._paths:
                 with suppress(OSError):
-                    _beside(path).unlink()
+                    os.unlink(_beside(path))
             raise NotKeptError(error) from error
         try:
             for directory in dict.fromkeys(path.parent for path in self._paths):
@@ -173,7 +173,7 @@ class Persisted:
         path = _path(directory, check_id)
         try:
             _write_beside(path, msgspec.json.encode(report), sync=False)
-            _beside(path).replace(path)
+            os.replace(_beside(path), path)
         except (OSError, UnicodeError) as error:
             log.error("cannot keep the state of a check: check=%s error=%s", check_id, error)
 
@@ -184,7 +184,7 @@ class Persisted:
             path = _path(directory, defaults.service_id)
             try:
                 _write_beside(path, msgspec.json.encode(defaults), sync=False)
-                _beside(path).replace(path)
+                os.replace(_beside(path), path)
             except (OSError, UnicodeError) as error:
                 log.error("cannot keep the defaults of proxy %s: %s", defaults.service_id, error)
 
@@ -283,11 +283,11 @@ def _names(key: str) -> tuple[str, str]:
 
 def _path(directory: Path, key: str) -> Path:
     old, new = _names(key)
-    return directory / (new if os.path.exists(directory / new) else old)
+    return directory / (new if os.path.exists(f"{directory}/{new}") else old)
 
 
-def _beside(path: Path) -> Path:
-    return path.with_suffix(".tmp")
+def _beside(path: Path) -> str:
+    return f"{path}.tmp"
 
 
 def _write_beside(path: Path, data: bytes, *, sync: bool) -> None:
@@ -302,7 +302,7 @@ def _write_beside(path: Path, data: bytes, *, sync: bool) -> None:
             if sync:
                 portable.sync_file(file.fileno())
     except OSError as error:
-        error.filename = error.filename or str(temporary)  # writes do not say where they failed
+        error.filename = error.filename or temporary  # writes do not say where they failed
         raise
 
 
