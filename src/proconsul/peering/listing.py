@@ -4,7 +4,7 @@ The status is in the leader's memory, so Consul's blocking queries miss its chan
 a Raft barrier when a state or a list of services has changed, and these reads report its index.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import NoReturn
 
@@ -54,10 +54,11 @@ class PeeringReads:
 
     async def announce_changes(self) -> NoReturn:
         """A leader routine that wakes blocking reads. The times of the last messages do not count."""
-        announced: list[object] = []
+        # Readers may still have the streams of the former leader.
+        announced: dict[str, object] | None = None if self._peerings.all().value else {}
         while True:
             _, peerings, watch = self._peerings.all()
-            if (current := list(map(self._summary, peerings))) != announced:
+            if (current := dict(self._streams(peerings))) != announced:
                 await self._context.barrier()
                 self._peerings.note_stream_change(self._applied_index())
                 announced = current
@@ -78,6 +79,10 @@ class PeeringReads:
         streams = self._peerings.streams_version()
         return QueryResult(max(index, streams.index), value, watch.merged(streams.watch))
 
-    def _summary(self, peering: Peering) -> object:
-        status = self._tracker.status(peering.id)
-        return self._tracker.state(peering), set(status.imported), set(status.exported)
+    def _streams(self, peerings: Iterable[Peering]) -> Iterator[tuple[str, object]]:
+        """Yields what the streams add to the rows, by ID. A write of a row wakes the readers itself."""
+        for peering in peerings:
+            status = self._tracker.status(peering.id)
+            state = self._tracker.state(peering)
+            if state != peering.state or status.imported or status.exported:
+                yield peering.id, (state, set(status.imported), set(status.exported))

@@ -112,10 +112,11 @@ class StreamTracker:
 
     def __init__(self) -> None:
         self._records: dict[str, StreamRecord] = {}
+        self._empty = StreamRecord()
 
     def status(self, peering_id: str) -> StreamRecord:
         """Returns the record of a peering for reading. It is empty if nothing is known."""
-        return self._records.get(peering_id) or StreamRecord()
+        return self._records.get(peering_id) or self._empty
 
     def record(self, peering_id: str) -> StreamRecord:
         """Returns the record for changing it. The ID must be that of a stored peering."""

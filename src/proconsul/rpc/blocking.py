@@ -14,7 +14,6 @@ from typing import Protocol
 
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import Ticket, running_scheduler
-from proconsul.runtime.time_limit import wait_for_event
 from proconsul.settings.limits import BlockingLimits
 from proconsul.util.clock import Rng
 
@@ -100,8 +99,12 @@ async def next_change(watches: Sequence[Watchable], timeout_s: float | None = No
     changed = asyncio.Event()
     for watch in watches:
         watch.add(changed.set)
+    loop = asyncio.get_running_loop()
+    timer = None if timeout_s is None else loop.call_later(timeout_s, changed.set)
     try:
-        await wait_for_event(changed, timeout_s)
+        await changed.wait()
     finally:
+        if timer is not None:
+            timer.cancel()
         for watch in watches:
             watch.cancel(changed.set)

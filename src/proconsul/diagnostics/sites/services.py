@@ -82,6 +82,8 @@ class SummaryBuilder:
         self._paths: dict[Wanted, list[CallPath]] = {}
         """The paths that do not begin with a healthy local instance, without their callers."""
         self.report = SiteReport()
+        self._is_assembled = False
+        """True while no part has got another result since `report` was made."""
 
     def outdate(self, changed: Set[Lookup]) -> None:
         """Marks the parts that depend on these lookups, whose names are in lower case."""
@@ -108,14 +110,17 @@ class SummaryBuilder:
             self.outdate({(FactTopic.SERVICE, name) for name in (*facts.services, *facts.proxies)})
         for name in [part for part in self._outdated if isinstance(part, str)]:
             service = evaluation.service(name)
-            if self._accept(name, evaluation):
+            if self._accept(name, evaluation) and service != self._service(name):
                 self._set_service(name, service)
+                self._is_assembled = False
         for wanted in [part for part in self._outdated if isinstance(part, Wanted)]:
             paths = evaluation.paths(wanted)
-            if self._accept(wanted, evaluation):
+            if self._accept(wanted, evaluation) and paths != self._paths.get(wanted, []):
                 _put(self._paths, wanted, paths)
-        if not self._outdated:
+                self._is_assembled = False
+        if not (self._outdated or self._is_assembled):
             self.report = self._assemble()
+            self._is_assembled = True
 
     def _accept(self, part: _Part, evaluation: _Evaluation) -> bool:
         """Returns True if the facts had all rows for the part that was just evaluated."""
@@ -134,11 +139,18 @@ class SummaryBuilder:
             self._readers.setdefault(key, set()).add(part)
         _put(self._lookups, part, lookups)
 
+    def _service(self, name: str) -> _Service:
+        """Returns the last result for a service."""
+        place = bisect_left(self._serving, name)
+        is_serving = self._serving[place : place + 1] == [name]
+        calls = self._calls.get(name, ())
+        return _Service(self._down.get(name), self._weakened.get(name), is_serving, calls)
+
     def _set_service(self, name: str, service: _Service) -> None:
         _put(self._down, name, service.down)
         _put(self._weakened, name, service.weakened)
         place = bisect_left(self._serving, name)
-        was_serving = self._serving[place : place + 1] == [name]
+        was_serving = self._service(name).is_serving
         self._serving[place : place + was_serving] = [name] if service.is_serving else []
         earlier = {call.wanted for call in self._calls.get(name, ())}
         for wanted in earlier:

@@ -4,6 +4,7 @@ It tells `SummaryBuilder` which names have changed, and reads only the rows that
 """
 
 from collections.abc import Iterator, Set
+from itertools import product
 
 from proconsul.diagnostics.calls.site_facts import DatacenterFacts, FactTopic, InstanceList, Lookup
 from proconsul.diagnostics.sites.services import EVERYTHING_READ, SummaryBuilder
@@ -47,13 +48,18 @@ class SiteSummary:
         self._shared: set[str] = set()
         """The names of the entries of `_SHARED_KINDS`."""
         self.report = SiteReport()
+        self._reported: object = None
+        """The inputs of `report`; None while a `refresh` has not finished."""
 
     async def refresh(self, datacenters: Set[str]) -> None:
         """Updates `report`. `datacenters` are those with a known server."""
         context = self._context
-        ranking = self._store.metadata.get(RANKING).value or []
         nearest = sorted(datacenters - {context.datacenter})
         roles = context.membership.roles
+        if (inputs := (self._store.version, nearest, roles)) == self._reported:
+            return
+        self._reported = None
+        ranking = self._store.metadata.get(RANKING).value or []
         self._note_changes(
             (roles, nearest, {row.datacenter for row in ranking}, [*self._catalogs()])
         )
@@ -65,6 +71,7 @@ class SiteSummary:
             lookups.update((FactTopic.SERVICE, name) for name in self._shared)
             await self._evaluate(facts, lookups)
         self.report = summary.report
+        self._reported = inputs
 
     def _note_changes(self, settings: object) -> None:
         """Marks the parts of the summary that have become outdated, or else starts a new summary."""
@@ -153,8 +160,8 @@ class SiteSummary:
                 for row in (yield from query).value:
                     instances[peer, go_lower(row.node.node), go_lower(row.service.id)] = row
             if topic is FactTopic.SERVICE:
-                found = (store.config_entries.find(kind, name) for kind in _ENTRY_KINDS)
-                entries += filter(None, found)
+                keys = product(_ENTRY_KINDS, [go_lower(name)])
+                entries += filter(None, map(store.tables.config_entries.get, keys))
             elif topic is FactTopic.INTENTIONS_TO:
                 intentions += store.intentions.to(name).all
             elif topic is FactTopic.INTENTIONS_FROM:

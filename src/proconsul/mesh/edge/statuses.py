@@ -32,7 +32,9 @@ from proconsul.runtime.scope import gather_in_order
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.errors import StateError
+from proconsul.state.store import Store
 from proconsul.state.tables import CONFIG_ENTRIES
+from proconsul.state.watch import Watch
 from proconsul.util.steps import batched
 
 log = logging.getLogger("proconsul.api_gateway")
@@ -58,7 +60,7 @@ async def _run(context: ServerContext) -> None:
     reader: Release | None = None
     version = -1
     while True:
-        watch = store.config_entries.get(c.API_GATEWAY, "").watch
+        watches = _watches(store)
         changed = store.changed_since(version, CONFIG_ENTRIES)
         version = store.version
         before, reader = reader, _reader(context)
@@ -76,7 +78,15 @@ async def _run(context: ServerContext) -> None:
             backoff.reset()
         # No watch reports that an old server, the usual reason of a refusal, has left.
         poll_s = _READER_POLL_S if reader else None
-        await next_change([watch], backoff.fail() if refusals else poll_s)
+        await next_change(watches, backoff.fail() if refusals else poll_s)
+
+
+def _watches(store: Store) -> list[Watch]:
+    """Other entries matter only while there is a gateway or a route that can refer to them."""
+    entries = store.config_entries
+    if any(map(store.tables.config_kinds.get, PLANNED_KINDS)):
+        return [entries.get(c.API_GATEWAY, "").watch]
+    return [entries.all_of_type(c.ENTRY_TYPES[kind]).watch for kind in PLANNED_KINDS]
 
 
 def _reader(context: ServerContext) -> Release | None:

@@ -24,6 +24,7 @@ from proconsul.rpc.blocking import next_change
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.wakeup import Signal
 from proconsul.server.streaming.topics import Subject
 from proconsul.state.store import Store
 from proconsul.state.watch import Watch
@@ -264,6 +265,7 @@ class EventPublisher:
         self._by_token: dict[tuple[str, Authorizer], set[Subscription]] = {}
         self.count = 0
         """The number of open subscriptions."""
+        self._subscribed = Signal()
 
     async def subscribe(self, subject: Subject, token: str, index: int = 0) -> Subscription:
         """Opens a subscription. `index` is that of the last event which the subscriber has, or 0.
@@ -289,6 +291,7 @@ class EventPublisher:
         feed.subscriptions[subscription] = None
         self._by_token.setdefault((token, authorizer), set()).add(subscription)
         self.count += 1
+        self._subscribed.fire()
         try:
             if self._identifies_rows(index, token):
                 await subscription.resume(index)
@@ -337,6 +340,8 @@ class EventPublisher:
         asking: asyncio.Task[None] | None = None
         async with TaskScope("tokens") as scope:
             while self._tokens.settings.enabled:
+                if not self._by_token:
+                    await self._subscribed.wait(None)
                 changes = self._store.acl.changes()
                 unknown = []
                 for key in list(self._by_token):

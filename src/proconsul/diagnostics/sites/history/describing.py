@@ -1,6 +1,7 @@
 """Turns queued events into entries of the history, with the audit log's allowlist and redaction.
 
-`drafts` compares rows of any size, and may run on a thread. `redacted` then works on a few short lines.
+`drafts` compares rows of any size, so it needs a thread unless the event `is_small`.
+`redacted` then works on a few short lines.
 
 A field outside the allowlist is shown only by its name. So an entry says that a policy's rules have changed,
 but not how. If two writes overlap on one row, both entries say so. If a write's outcome is unknown, its entry
@@ -20,6 +21,7 @@ from proconsul.audit.redaction import Redactor
 from proconsul.diagnostics.sites.history.routine import is_upkeep
 from proconsul.domain.acl.people import person_of
 from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.base import encode
 from proconsul.domain.diagnosis import changes as c
 from proconsul.domain.diagnosis.call_outcomes import CallOutcome
 from proconsul.domain.diagnosis.history import DialReport
@@ -29,6 +31,7 @@ from proconsul.util.printable import printable
 
 log = logging.getLogger("proconsul.federation")
 
+SMALL_BYTES_MAX = 8192
 LINES_MAX = 40
 DIFFERENCE_CHARS_MAX = 3000
 CONCURRENT = "another write was in flight, and the difference may include it"
@@ -36,6 +39,14 @@ _OF_CALLS: dict[str, outcomes.Outcome] = {
     CallOutcome.REFUSED: outcomes.DENIED,
     CallOutcome.FAILED: outcomes.FAILURE,
 }
+
+
+def is_small(change: PendingChange) -> bool:
+    """Returns True if describing the event takes less time than handing it to a thread would."""
+    if change.rows is None or change.error is not None or change.membership:
+        return False
+    rows = [row for versions in change.rows for row in (versions.before, versions.after) if row]
+    return len(rows) <= 2 and sum(len(encode(row)) for row in rows) <= SMALL_BYTES_MAX
 
 
 def drafts(changes: Iterable[PendingChange]) -> list[tuple[c.RecordedChange, str]]:

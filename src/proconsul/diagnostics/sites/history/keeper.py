@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING
 
 from proconsul.diagnostics.sites.history.connections.copies import ConnectionCopies
 from proconsul.diagnostics.sites.history.copies import HistoryCopies
-from proconsul.diagnostics.sites.history.describing import drafts, redacted
+from proconsul.diagnostics.sites.history.describing import drafts, is_small, redacted
 from proconsul.diagnostics.sites.history.recording import Look, Recording, episodes_of
 from proconsul.diagnostics.sites.history.store import HistoryStore
 from proconsul.diagnostics.sites.parts import SiteParts
@@ -49,6 +49,8 @@ LOOK_S = 5.0
 COPY_S = 30.0
 BATCH_S = 2.0
 """Changes are collected for this long, and then saved and announced together."""
+QUICK_EVENTS_MAX = 4
+"""So many small events are described on the event loop, and any others on a thread."""
 ACCOUNT_DELAY_S = LOOK_S + 1
 """A site's account ends with its last look, so the hub waits for the site's first look after the gap."""
 ACCOUNT_ATTEMPTS_MAX = 5
@@ -118,7 +120,8 @@ class HistoryKeeper:
             for name in list(queue.pending):
                 events = queue.pending[name][:]
                 entries = []
-                for entry, secret in await compute(drafts, events):
+                is_quick = len(events) <= QUICK_EVENTS_MAX and all(map(is_small, events))
+                for entry, secret in drafts(events) if is_quick else await compute(drafts, events):
                     entries.append(redacted(entry, secret, self._is_secret))
                     await checkpoint()
                 self.store.changes.add(ChangePool(name, tuple(entries), queue.lost_ns.get(name, 0)))
