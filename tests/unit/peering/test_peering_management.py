@@ -240,7 +240,6 @@ async def test_a_deletion_ignores_case_and_can_be_repeated(site: Site) -> None:
 
 async def test_a_blocking_read_returns_with_a_higher_index_when_a_stream_opens(site: Site) -> None:
     record = site.server.peering.tracker.record((await site.generate()).peer_id)
-    await until(lambda: site.peerings.streams_version().index > site.row().modify_index)
     before = await call(site.server, "Peering.List")
     waiting = asyncio.create_task(call(site.server, "Peering.List", min_query_index=before.index))
     record.connect()
