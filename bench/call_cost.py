@@ -40,7 +40,7 @@ def measure(program: beside.Program, protocol: str) -> Iterator[tuple[str, float
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--current", help="the path of Consul 1.16 or later")
+    parser.add_argument("--current", help="the path of Consul 2.0.4")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     programs = {"ours": beside.ours("ours", beside.ROOT)}

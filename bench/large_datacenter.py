@@ -20,6 +20,7 @@ from bench import beside
 from bench.mesh_support import Agent
 from bench.table.figures import Row, markdown
 from bench.table.quorum import transact
+from bench.transactions import TxnOperation
 
 HOST = "127.59.2.1"
 SERVER = {"server": True, "bootstrap": True}
@@ -29,7 +30,7 @@ VALUE_BYTES = 100
 TIMEOUT_S = 600
 
 
-def _operations(nodes: int) -> Iterator[object]:
+def _operations(nodes: int) -> Iterator[TxnOperation]:
     """Yields the writes. There are as many services as nodes."""
     values = random.Random(1)
     for number in range(nodes):
@@ -71,7 +72,7 @@ def measure(program: beside.Program, nodes: int) -> Iterator[tuple[str, float]]:
     with ExitStack() as stack:
         server = Agent(stack, HOST, SERVER, program)
         _wait_for_write()
-        transact(HOST, list(_operations(nodes)))
+        transact(HOST, _operations(nodes))
         yield "Resident memory after the writes, MB", server.memory_mb()
         began = time.monotonic()
         snapshot = _request("GET", "snapshot")

@@ -8,7 +8,8 @@ import json
 
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Send, Target, exchange, http
-from bench.hold.state import MANAGER, OPERATIONS_MAX, OWN_KEYS, WRITER
+from bench.hold.state import MANAGER, OWN_KEYS, WRITER
+from bench.transactions import OPERATIONS_MAX
 
 _VALUE = base64.b64encode(b"x" * 100).decode()
 _LARGE_VALUE = b"x" * 500_000

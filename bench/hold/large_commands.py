@@ -3,7 +3,6 @@
 Each scenario deletes its rows again, so that later requests find the same state.
 """
 
-import itertools
 import json
 from collections.abc import Iterable
 from functools import partial
@@ -11,7 +10,8 @@ from functools import partial
 from bench.hold.http_writes import send_all
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Target, exchange, http
-from bench.hold.state import MANAGER, OPERATIONS_MAX, OWN_KEYS
+from bench.hold.state import MANAGER, OWN_KEYS
+from bench.transactions import transactions
 
 _NODE = {"ID": "1a59e000-0000-0000-0000-000000000001", "Node": "large", "Address": "10.255.0.1"}
 _INSTANCES = 10_000
@@ -19,8 +19,7 @@ _LOCKS = 10_000
 
 
 def _write(target: Target, operations: Iterable[dict[str, object]]) -> None:
-    left = iter(operations)
-    while batch := list(itertools.islice(left, OPERATIONS_MAX)):
+    for batch in transactions(operations):
         target.cluster.request("PUT", "/v1/txn", batch, host=target.leader)
 
 

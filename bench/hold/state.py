@@ -9,13 +9,12 @@ from contextlib import suppress
 from functools import partial
 
 from bench.hold.cluster import IDLE_S, MASTER, Cluster
+from bench.transactions import transactions
 from proconsul.dev.waiting import until
 
 NODES = 2_000
 INSTANCES_PER_NODE = 5
 KEYS = 50_000
-OPERATIONS_MAX = 64
-"""Consul's limit for one transaction."""
 NOBODY = "no token"
 READER = "may read"
 """May read everything."""
@@ -58,14 +57,15 @@ def fill(cluster: Cluster, leader: str, scale: float) -> Tokens:
     nodes = int(NODES * scale)
     keys = int(KEYS * scale)
 
-    def write(operations: list[dict[str, object]]) -> None:
-        cluster.request("PUT", "/v1/txn", operations, host=leader)
+    def write(writer: int) -> None:
+        """A node has one writer, so that it comes before its instances."""
+        own = range(writer, nodes, _WRITERS)
+        rows = itertools.chain(_nodes(own), _instances(own), _keys(range(writer, keys, _WRITERS)))
+        for transaction in transactions(rows):
+            cluster.request("PUT", "/v1/txn", transaction, host=leader)
 
     with ThreadPoolExecutor(_WRITERS) as pool:
-        for rows in (_nodes(nodes), _instances(nodes), _keys(keys)):
-            batches = iter(lambda rows=rows: list(itertools.islice(rows, OPERATIONS_MAX)), [])
-            for _ in pool.map(write, batches):
-                pass
+        list(pool.map(write, range(_WRITERS)))
     cluster.request("PUT", "/v1/kv/bystander/key", b"a value", host=leader)
     return {
         NOBODY: "",
@@ -91,16 +91,16 @@ def remove_leftovers(cluster: Cluster, leader: str) -> None:
         cluster.wait_until_idle()
 
 
-def _nodes(count: int) -> Iterator[dict[str, object]]:
-    for number in range(count):
+def _nodes(numbers: range) -> Iterator[dict[str, object]]:
+    for number in numbers:
         address = f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}"
         yield {"Node": {"Verb": "set", "Node": {
             "Node": f"node-{number}", "Address": address, "Meta": {"rack": f"r{number % 50}"},
         }}}  # fmt: skip
 
 
-def _instances(nodes: int) -> Iterator[dict[str, object]]:
-    for node, number in itertools.product(range(nodes), range(INSTANCES_PER_NODE)):
+def _instances(nodes: range) -> Iterator[dict[str, object]]:
+    for node, number in itertools.product(nodes, range(INSTANCES_PER_NODE)):
         name = f"service-{(node * 4 + number) % 400}" if number else "web"
         yield {"Service": {"Verb": "set", "Node": f"node-{node}", "Service": {
             "ID": f"{name}-{number}", "Service": name, "Port": 8000 + number,
@@ -112,8 +112,8 @@ def _instances(nodes: int) -> Iterator[dict[str, object]]:
         }}}  # fmt: skip
 
 
-def _keys(count: int) -> Iterator[dict[str, object]]:
-    for number in range(count):
+def _keys(numbers: range) -> Iterator[dict[str, object]]:
+    for number in numbers:
         key = f"config/{number % 100}/application/{number}"
         yield {"KV": {"Verb": "set", "Key": key, "Value": _VALUE}}
 

@@ -13,6 +13,7 @@ from bench.datacenter import write_policy
 from bench.http_session import session
 from bench.operations.operation import OPERATOR
 from bench.table.quorum import put, transact
+from bench.transactions import TxnOperation
 from tests.support.issuer_support import Issuer
 
 INSTANCES = 7
@@ -84,7 +85,9 @@ def sidecar(name: str, upstreams: Iterable[str], version: int = 0) -> dict[str, 
     return instance(f"{name}-proxy", version) | {"Kind": "connect-proxy", "Proxy": proxy}
 
 
-def check(node_number: int, service: str, status: str = "passing", output: str = "") -> object:
+def check(
+    node_number: int, service: str, status: str = "passing", output: str = ""
+) -> TxnOperation:
     """Returns the operation of a transaction that sets a check."""
     row = {"Node": f"n{node_number}", "CheckID": service, "Name": service, "ServiceID": service,
            "Status": status, "Output": output}  # fmt: skip
@@ -128,9 +131,7 @@ def fill(host: str, size: Size) -> None:
     put(host, "/v1/acl/auth-method", {"Name": "pods", "Type": "jwt", "Config": config})
     rule = {"AuthMethod": "pods", "BindType": "service", "BindName": "${value.name}"}
     put(host, "/v1/acl/binding-rule", rule)
-    # Consul 2.0.4 refuses a check in the transaction that adds its instance.
-    transact(host, [*_catalog(size), *_keys(size)])
-    transact(host, list(_checks(size)))
+    transact(host, [*_catalog(size), *_keys(size), *_checks(size)])
     for writes in (_independent_rows(size), _linking_rows(size)):
         uvloop.run(_write_all(host, writes))
 
@@ -146,21 +147,21 @@ def _instances(size: Size) -> list[tuple[int, dict[str, object]]]:
     return placed
 
 
-def _catalog(size: Size) -> Iterator[object]:
+def _catalog(size: Size) -> Iterator[TxnOperation]:
     for number in range(size.nodes):
         yield {"Node": {"Verb": "set", "Node": node(number)}}
     for number, row in _instances(size):
         yield {"Service": {"Verb": "set", "Node": f"n{number}", "Service": row}}
 
 
-def _checks(size: Size) -> Iterator[object]:
+def _checks(size: Size) -> Iterator[TxnOperation]:
     """One check in a thousand is critical, starting with that of `s0` on `n0`."""
     for position, (number, row) in enumerate(_instances(size)):
         is_critical = position % 1000 == size.nodes % 1000
         yield check(number, str(row["ID"]), "critical" if is_critical else "passing")
 
 
-def _keys(size: Size) -> Iterator[object]:
+def _keys(size: Size) -> Iterator[TxnOperation]:
     for number in range(size.keys):
         key = f"app/{number // 10}/k{number % 10}"
         yield {"KV": {"Verb": "set", "Key": key, "Value": "dmFsdWUh" * 5}}

@@ -1,6 +1,6 @@
 """What sidecars with a token each cost the agents, in CPU seconds.
 
-    .venv/bin/python -m bench.proxies costs --consul PATH    # a server and a client, beside Consul 1.16
+    .venv/bin/python -m bench.proxies costs --consul PATH    # a server and a client, beside Consul 2.0.4
     .venv/bin/python -m bench.proxies sizing                 # pods without agents, on one server
 
 Envoys are simulated, and there is no TLS. Changes come a second apart, and their figures include that
@@ -120,7 +120,7 @@ def main() -> None:
     """Prints the chosen table in Markdown."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("table", choices=("costs", "sizing"))
-    parser.add_argument("--consul", help="the path of Consul 1.16, to compare with")
+    parser.add_argument("--consul", help="the path of Consul 2.0.4, to compare with")
     parser.add_argument("--base", type=Path, help="another work tree of ours, to compare with")
     parser.add_argument("--only", choices=_MESHES, help="one half of `costs`")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies the sizes of `costs`")

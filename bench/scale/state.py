@@ -15,14 +15,12 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
-from itertools import islice
 
 from bench import beside
 from bench.scale.agents import connect, fetch, memory_mb, wait_for
+from bench.transactions import transactions
 
 _HOST = "127.17.0.1"
-_OPERATIONS_MAX = 64
-"""Of one transaction, as Consul allows."""
 _WRITERS = 4
 _SAMPLES = 100
 _SCAN_SAMPLES = 3
@@ -108,7 +106,7 @@ def _fill(operations: Operations, start: int, stop: int) -> None:
         numbers = (number for first in groups for number in range(first, first + _GROUP))
         pending = (operation for number in numbers for operation in operations(number, 0))
         with closing(connect(_HOST)) as connection:
-            while batch := list(islice(pending, _OPERATIONS_MAX)):
+            for batch in transactions(pending):
                 fetch(connection, "PUT", "/v1/txn", json.dumps(batch).encode())
 
     groups = range(start, stop, _GROUP)

@@ -3,9 +3,8 @@
 Each kind of rows gets new datacenters of one real server each, with ACLs that deny by default. The changes
 create, update and delete random rows in turn. A cost is the mean CPU time of a process, less its idle use.
 
-In one run on two cores, a replicated change cost each side 3 to 5 ms at both sizes. Consul 1.16.4 needed 1 to
-3 ms with 50 rows, and 7 to 18 ms with 2,000. The next change after 2,000 entries arrived after 0.3 s, and
-with Consul after 3.9 s.
+In one run on two cores, a replicated change cost each side 3 to 5 ms at both sizes. The next change after
+2,000 entries arrived after 0.3 s.
 """
 
 import json

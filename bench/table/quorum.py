@@ -1,17 +1,17 @@
 """Three servers with default settings and logs on disk, filled with what the loads ask for."""
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 
 from bench import beside
+from bench.transactions import TxnOperation, transactions
 
 KEYS = 10_000
 SERVICE_SIZES = (10, 200, 1000)
 """For each number there is a service with so many instances, such as `web10`."""
-TRANSACTION_OPERATIONS_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,10 +62,10 @@ def register(host: str, service: str, number: int, port: int = 80) -> None:
     put(host, "/v1/catalog/register", {**node, "Service": instance, "Check": check})
 
 
-def transact(host: str, operations: Sequence[object]) -> None:
+def transact(host: str, operations: Iterable[TxnOperation]) -> None:
     """Writes any number of operations, in transactions of the permitted size."""
-    for start in range(0, len(operations), TRANSACTION_OPERATIONS_MAX):
-        put(host, "/v1/txn", operations[start : start + TRANSACTION_OPERATIONS_MAX])
+    for transaction in transactions(operations):
+        put(host, "/v1/txn", transaction)
 
 
 def fill_keys(host: str) -> None:
