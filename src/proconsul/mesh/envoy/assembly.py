@@ -64,26 +64,32 @@ class Assembly:
         """
         return self._cached(name, key, make, arguments, lambda: make(*arguments))
 
-    def share_group[*Arguments](
+    def share_group[*Arguments, T](
         self,
         name: str,
         key: Hashable,
-        fill: Callable[[Assembly, *Arguments], None],
+        fill: Callable[[Assembly, *Arguments], T],
         *arguments: *Arguments,
-    ) -> None:
-        """Adds the parts that `fill` adds to an assembly, and shares them as a single part."""
+    ) -> T | None:
+        """Adds the parts that `fill` adds to an assembly, and shares them as a single part.
+
+        Returns the result of `fill`, or None if it fails.
+        """
         before = self._previous.get((fill, name))
 
-        def build() -> Assembly:
+        def build() -> tuple[Assembly, T]:
             inner = Assembly(self._shared)
-            inner._previous = before.value.parts if before and before.value else {}
-            fill(inner, *arguments)
+            inner._previous = before.value[0].parts if before and before.value else {}
+            result = fill(inner, *arguments)
             inner._previous = {}
-            return inner
+            return inner, result
 
-        if group := self._cached(name, key, fill, arguments, build):
-            self.resources += group.resources
-            self.problems += group.problems
+        if (built := self._cached(name, key, fill, arguments, build)) is None:
+            return None
+        group, result = built
+        self.resources += group.resources
+        self.problems += group.problems
+        return result
 
     def leave_out(self, name: str, reason: object) -> None:
         """Notes for the log why something is missing."""

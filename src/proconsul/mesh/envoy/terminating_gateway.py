@@ -7,6 +7,7 @@ intentions. Follows `makeTerminatingGatewayListener` in the reference's agent/xd
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import product
+from typing import NamedTuple
 
 from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
@@ -18,7 +19,7 @@ from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
 from proconsul.mesh.envoy.branch_callers import add_branches, fit_branches, without_branches
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, preferring_healthy
-from proconsul.mesh.envoy.inbound import Inbound
+from proconsul.mesh.envoy.inbound import ChainGroups, Inbound
 from proconsul.mesh.envoy.jwt import with_keyless_fallback
 from proconsul.mesh.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
 from proconsul.mesh.envoy.names import SHADOWED, is_valid_sni, service_sni, service_statistics
@@ -58,63 +59,106 @@ class TerminatingGatewaySnapshot:
     """True if a host name stands for one endpoint, and not for one at each of its addresses."""
 
 
+class _ServiceParts(NamedTuple):
+    """What one service contributes to the listener."""
+
+    inbounds: dict[str, Inbound]
+    """By server name."""
+    local_chains: list[tuple[str, list[bytes]]]
+    """The filter chains for each server name, with their service."""
+    branch_chains: ChainGroups
+
+
 def terminating_gateway_resources(
     snapshot: TerminatingGatewaySnapshot, assembly: Assembly
 ) -> ResourceSet:
     """Returns all Envoy resources of a terminating gateway. Equal snapshots give equal bytes."""
-    inbounds: dict[str, Inbound] = {}
-    assembly.add("the callers", tls.callers_secret, snapshot.trust)
-    domains = sorted(snapshot.trust.domains)
+    trust = snapshot.trust
+    here = snapshot.datacenter
+    domains = trust.domains
+    owners: dict[str, str] = {}
+    parts: list[_ServiceParts] = []
+    assembly.add("the callers", tls.callers_secret, trust)
     # Shorter names come first, so that the subset `v1` of `db` is before the service `v1.db`.
     for service in sorted(snapshot.services, key=lambda service: service.leaf.service.count(".")):
         name = service.leaf.service
-        assembly.add(name, tls.secrets, snapshot.trust, service.leaf)
-        for domain, subset in product(domains, sorted(service.subsets)):
-            sni = service_sni(name, snapshot.datacenter, domain, subset=subset)
-            if sni in inbounds and inbounds[sni].service.lower() != name.lower():
+        wanted = assembly.share(name, None, _server_names, name, service.subsets, here, domains)
+        subsets = {}
+        for sni, subset in wanted or ():
+            if sni not in owners:
+                owners[sni] = name
+                subsets[sni] = subset
+            elif owners[sni].lower() != name.lower():
                 assembly.leave_out(name, SHADOWED)
-            if sni in inbounds or not is_valid_sni(sni):
-                continue
-            assembly.add(sni, _cluster, sni, service, subset, snapshot.is_dns_logical)
-            inbounds[sni] = Inbound(
-                name=service_statistics(name, snapshot.datacenter),
-                service=name,
-                protocol=service.protocol,
-                access=service.access,
-                cluster=sni,
-                server_names=(sni,),
-                connect_attempts=SERVICE_ATTEMPTS_MAX,
-                bytes_max=RESOURCE_BYTES_MAX // len(service.subsets),
-                balancer=service.balancer,
-                rewrites_host=service.rewrites_host,
-                disconnects=service.disconnects,
-                cutoffs=snapshot.trust.cutoffs,
-            )
-    chains = _fit(assembly, _add_inbounds(assembly, inbounds, snapshot))
-    of_branches = [
-        group
-        for inbound in inbounds.values()
-        for group in add_branches(assembly, inbound, snapshot.trust)
-    ]
+        if part := assembly.share_group(
+            name, name, _add_service, service, subsets, trust, here, snapshot.is_dns_logical
+        ):
+            parts.append(part)
+    groups = [group for part in parts for group in part.local_chains]
+    groups += _add_exports(assembly, parts, snapshot)
+    chains = _fit(assembly, groups)
+    of_branches = [group for part in parts for group in part.branch_chains]
     chains += fit_branches(assembly, of_branches, chains)
     assembly.add("the listener", _listeners, snapshot.binds, chains)
     return assembly.finish()
+
+
+def _server_names(
+    service: str, subsets: Iterable[str], datacenter: str, domains: Iterable[str]
+) -> list[tuple[str, str]]:
+    """Returns the valid server names of a service, each with its subset."""
+    names = (
+        (service_sni(service, datacenter, domain, subset=subset), subset)
+        for domain, subset in product(sorted(domains), sorted(subsets))
+    )
+    return [(sni, subset) for sni, subset in names if is_valid_sni(sni)]
+
+
+def _add_service(
+    assembly: Assembly,
+    service: ExternalService,
+    subsets: Mapping[str, str],
+    trust: tls.ProxyTrust,
+    datacenter: str,
+    is_dns_logical: bool,
+) -> _ServiceParts:
+    """Adds the secrets, clusters and routes of a service. `subsets` has the subset of each server name."""
+    name = service.leaf.service
+    parts = _ServiceParts({}, [], [])
+    assembly.add(name, tls.secrets, trust, service.leaf)
+    for sni, subset in subsets.items():
+        assembly.add(sni, _cluster, sni, service, subset, is_dns_logical)
+        inbound = parts.inbounds[sni] = Inbound(
+            name=service_statistics(name, datacenter),
+            service=name,
+            protocol=service.protocol,
+            access=service.access,
+            cluster=sni,
+            server_names=(sni,),
+            connect_attempts=SERVICE_ATTEMPTS_MAX,
+            bytes_max=RESOURCE_BYTES_MAX // len(service.subsets),
+            balancer=service.balancer,
+            rewrites_host=service.rewrites_host,
+            disconnects=service.disconnects,
+            cutoffs=trust.cutoffs,
+        )
+        chains = add_local(assembly, without_branches(inbound), service.peers, datacenter)
+        parts.local_chains.append((name, chains))
+        parts.branch_chains.extend(add_branches(assembly, inbound, trust))
+    return parts
 
 
 def _listeners(binds: Iterable[Bind], chains: list[bytes]) -> Part:
     yield from map(with_keyless_fallback, gateway_listeners(binds, "terminating_gateway", chains))
 
 
-def _add_inbounds(
-    assembly: Assembly, inbounds: Mapping[str, Inbound], snapshot: TerminatingGatewaySnapshot
+def _add_exports(
+    assembly: Assembly, parts: Iterable[_ServiceParts], snapshot: TerminatingGatewaySnapshot
 ) -> Iterator[tuple[str, list[bytes]]]:
-    """Yields the filter chains for each server name, with their service."""
+    """Yields the filter chains for each server name that a peer calls, with their service."""
     here = snapshot.datacenter
     domains = snapshot.trust.domains
-    services = {service.leaf.service: service for service in snapshot.services}
-    for inbound in inbounds.values():
-        peers = services[inbound.service].peers
-        yield inbound.service, add_local(assembly, without_branches(inbound), peers, here)
+    inbounds = {sni: inbound for part in parts for sni, inbound in part.inbounds.items()}
     exported = {name: row for row in snapshot.services for name in row.exported_as}
     for name, service in sorted(exported.items()):
         own = service.leaf.service

@@ -8,7 +8,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any
+from operator import attrgetter
+from typing import Any, NamedTuple
 
 from proconsul.mesh.proxycfg.queries import OWN_READER, ProxyQueries, ProxyQuery, QueryKey
 from proconsul.util.steps import Steps
@@ -16,6 +17,13 @@ from proconsul.util.steps import Steps
 RESUME_S_MAX = 10.0
 """How long a running Envoy keeps its configuration while only optional results are missing. The limit lets
 new intentions reach it while another datacenter is down."""
+BATCHED_QUERIES_MIN = 100
+BATCH_S_PER_QUERY = 0.00025
+"""A proxy with that many queries collects first results for this long, unless no other is pending. Thousands
+of certificates arrive one by one, and each would otherwise cause a run over all services. Changes of earlier
+results never wait."""
+_visible_state = attrgetter("value", "is_settled", "is_token_unknown")
+"""Returns all that `ProxyInputs.get` takes from a query."""
 
 
 @dataclass(slots=True)
@@ -23,6 +31,19 @@ class SnapshotSection:
     """A part of a snapshot without which the rest works, such as one upstream."""
 
     value: Any = None
+
+
+class _Block(NamedTuple):
+    """What a function of `ProxyInputs.reuse` has read, and what it has contributed to its run."""
+
+    arguments: tuple[Any, ...]
+    keys: set[QueryKey]
+    queries: list[ProxyQuery]
+    states: list[Any]
+    """The `_visible_state` of each of `queries`."""
+    sections: dict[str, Any]
+    problems: list[str]
+    value: Any
 
 
 class ProxyInputs:
@@ -46,6 +67,9 @@ class ProxyInputs:
         self._listening: dict[QueryKey, ProxyQuery] = {}
         self._used: set[QueryKey] = set()
         """The part of `_listening` that the present run has asked for."""
+        self._pending: set[ProxyQuery] = set()
+        """The queries in `_listening` that are not settled."""
+        self._batch_timer: asyncio.TimerHandle | None = None
         self._is_complete = False
         self._is_resuming = False
         self._resume_timer: asyncio.TimerHandle | None = None
@@ -53,6 +77,9 @@ class ProxyInputs:
         self._served: dict[str, Any] | None = None
         """The sections of the last run that had a result; None before the first."""
         self._derived: dict[Hashable, tuple[Any, Any]] = {}
+        self._blocks: dict[Hashable, _Block] = {}
+        self._earlier_blocks: dict[Hashable, _Block] = {}
+        """Only those of the last run, because the queries of older ones may have been stopped."""
         self._present: dict[str, frozenset[Any]] = {}
         self._lingering: dict[str, dict[Any, asyncio.TimerHandle]] = {}
         self.problems: list[str] = []
@@ -111,15 +138,36 @@ class ProxyInputs:
         self.is_token_unknown = False
         self._sections = {}
         self.problems = []
+        self._earlier_blocks = self._blocks
+        self._blocks = {}
         result = yield from computation
         if not self._is_complete or (result is not None and self._awaits_optional_results()):
             return None
         if result is not None:
             self._served = self._sections
         for key in self._listening.keys() - self._used:
-            self._queries.leave(key, self.changed)
-            del self._listening[key]
+            self._leave(key)
         return result
+
+    def _leave(self, key: QueryKey) -> None:
+        self._queries.leave(key, self._on_change)
+        self._pending.discard(self._listening.pop(key))
+
+    def _on_change(self, query: ProxyQuery) -> None:
+        is_first = query in self._pending and query.is_settled
+        if is_first:
+            self._pending.remove(query)
+        if not (is_first and self._pending and len(self._listening) >= BATCHED_QUERIES_MIN):
+            self._end_batch()
+        elif self._batch_timer is None:
+            delay_s = len(self._listening) * BATCH_S_PER_QUERY
+            self._batch_timer = asyncio.get_running_loop().call_later(delay_s, self._end_batch)
+
+    def _end_batch(self) -> None:
+        if self._batch_timer is not None:
+            self._batch_timer.cancel()
+            self._batch_timer = None
+        self.changed.set()
 
     def get[*Arguments, T](
         self, fetch: Callable[[ProxyQuery, *Arguments], Awaitable[T]], *arguments: *Arguments
@@ -142,7 +190,9 @@ class ProxyInputs:
     def _value(self, key: QueryKey) -> Any:
         self._used.add(key)
         if (query := self._listening.get(key)) is None:
-            query = self._listening[key] = self._queries.listen(key, self.changed)
+            query = self._listening[key] = self._queries.listen(key, self._on_change)
+            if not query.is_settled:
+                self._pending.add(query)
         self._is_complete &= query.is_settled
         self.is_token_unknown |= query.is_token_unknown
         return query.value
@@ -157,6 +207,48 @@ class ProxyInputs:
         )
         self._derived[function, slot] = arguments, value
         return value
+
+    def reuse[*Arguments, T](
+        self, name: str, collect: Callable[[ProxyInputs, *Arguments], T], *arguments: *Arguments
+    ) -> T:
+        """Returns `collect(self, *arguments)`, or its last result if nothing that it has read has changed.
+
+        The function may depend only on its arguments, on `get` and on `withholds_leaves`. It always runs
+        for a dataplane, whose queries depend on the present permissions of its token.
+        """
+        if self._queries.common:
+            return collect(self, *arguments)
+        given = (self._token, self.withholds_leaves, *arguments)
+        block = self._earlier_blocks.get((collect, name))
+        if (
+            block is None
+            or block.arguments != given
+            or block.states != list(map(_visible_state, block.queries))
+        ):
+            block = self._run_block(given, lambda: collect(self, *arguments))
+            is_final = all(row.is_settled and not row.is_token_unknown for row in block.queries)
+        else:
+            is_final = True
+        if is_final:
+            self._blocks[collect, name] = block
+        self._used |= block.keys
+        self._sections |= block.sections
+        self.problems += block.problems
+        value: T = block.value
+        return value
+
+    def _run_block(self, arguments: tuple[Any, ...], collect: Callable[[], object]) -> _Block:
+        outer = self._used, self._sections, self.problems
+        keys = self._used = set()
+        sections = self._sections = {}
+        problems = self.problems = []
+        try:
+            value = collect()
+        finally:
+            self._used, self._sections, self.problems = outer
+        queries = [self._listening[key] for key in keys]
+        states = list(map(_visible_state, queries))
+        return _Block(arguments, keys, queries, states, sections, problems, value)
 
     def linger[T](self, name: str, members: frozenset[T], duration_s: float) -> frozenset[T]:
         """Returns `members`, and those of earlier runs that have been missing for less than `duration_s`.
@@ -235,5 +327,8 @@ class ProxyInputs:
         for timers in self._lingering.values():
             for timer in timers.values():
                 timer.cancel()
-        while self._listening:
-            self._queries.leave(self._listening.popitem()[0], self.changed)
+        if self._batch_timer is not None:
+            self._end_batch()
+        self._blocks = {}
+        for key in list(self._listening):
+            self._leave(key)

@@ -10,8 +10,9 @@ The cost of a change follows its size, and `python -m bench.proxies costs --cons
 costs still grow with the mesh:
 
 - A transparent sidecar depends on all services that it may call.
-- A sidecar, an ingress gateway or a terminating gateway collects its snapshot from all of its upstreams or
-  services at each change.
+- A sidecar or an ingress gateway collects its snapshot from all of its upstreams or services at each change.
+  A terminating gateway only compares its other services, unless it is a dataplane.
+- A terminating gateway has one listener, which is sent whole when a service's filter chains change.
 - A mesh gateway's resources are listed and compared once per change, and it fetches all instances after a
   change of servers.
 - A changed policy or role makes a server resolve all tokens in use again. In a secondary without token
@@ -68,6 +69,9 @@ _OUTAGES = (
 )
 """These errors say nothing about the query itself, since all others of its kind get them, too."""
 
+type QueryListener = Callable[[ProxyQuery], None]
+"""It is called with a query whose result or state has changed."""
+
 
 class QueryKey(Struct, frozen=True, cache_hash=True):
     """`fetch(query, *arguments)` waits for a new result and returns it."""
@@ -108,8 +112,8 @@ class ProxyQueries:
         self.common = common
         self._running: dict[QueryKey, tuple[ProxyQuery, asyncio.Task[None]]] = {}
 
-    def listen(self, key: QueryKey, changed: asyncio.Event) -> ProxyQuery:
-        """Returns the query, which sets `changed` from now on. Starts it if necessary."""
+    def listen(self, key: QueryKey, listener: QueryListener) -> ProxyQuery:
+        """Returns the query, which calls `listener` from now on. Starts it if necessary."""
         if key not in self._running:
             query = ProxyQuery(self, key.token)
             # In a context of its own, because it belongs to no client and has no budget of time.
@@ -117,13 +121,13 @@ class ProxyQueries:
             task = Context().run(self.scope.supervise, name, lambda: throttle(query.run(key)))
             self._running[key] = (query, task)
         query = self._running[key][0]
-        query.listeners.add(changed)
+        query.listeners.add(listener)
         return query
 
-    def leave(self, key: QueryKey, changed: asyncio.Event) -> None:
+    def leave(self, key: QueryKey, listener: QueryListener) -> None:
         """Reverts `listen`."""
         query, task = self._running[key]
-        query.listeners.discard(changed)
+        query.listeners.discard(listener)
         if not query.listeners:
             task.cancel()
             del self._running[key]
@@ -144,7 +148,7 @@ class ProxyQuery:
         self.is_for_dataplane = queries.common is not None
         self._backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         self._refusals = 0
-        self.listeners: set[asyncio.Event] = set()
+        self.listeners: set[QueryListener] = set()
         self.value: Any = None
         """The newest result; None before the first."""
         self.index = 0
@@ -186,6 +190,7 @@ class ProxyQuery:
             self.is_revoked = False
             if value != self.value:
                 self.value = value
+                self.is_answered = True
                 self._announce()
             self._note_answer()
 
@@ -263,5 +268,5 @@ class ProxyQuery:
         self._wake()
 
     def _wake(self) -> None:
-        for changed in self.listeners:
-            changed.set()
+        for listener in self.listeners:
+            listener(self)

@@ -3,7 +3,7 @@
 from copy import replace
 
 from proconsul.domain.catalog.types import TERMINATING_GATEWAY, NodeService
-from proconsul.domain.mesh.config_entries.destination import destination_subset
+from proconsul.domain.mesh.config_entries.destination import DestinationConfig, destination_subset
 from proconsul.domain.mesh.config_entries.disconnects import disconnects_of
 from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.config_entries.kinds import (
@@ -20,7 +20,7 @@ from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.terminating_gateway import ExternalService, TerminatingGatewaySnapshot
 from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.callers import calling_peers
-from proconsul.mesh.proxycfg.destinations import DestinationFilter, destination_filter
+from proconsul.mesh.proxycfg.destinations import destination_filter
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.exported import names_leading_to
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
@@ -47,27 +47,23 @@ def terminating_gateway_snapshot(
     services = []
     of_queries = subsets_by_service(inputs, agent.node, gateway)
     permitted = destination_filter(gateway, agent, inputs)
+    destinations = inputs.get(fetch.destinations) or {}
     for name in (link.service.name for link in links):
         # The settings in `links` are incomplete, and may be those of `*` although the service is named.
         link = settings.get(go_lower(name)) or settings.get(WILDCARD)
         resolver = resolvers.get(go_lower(name), NO_RESOLVER)
+        arguments = (resolver, destinations.get(name), timeout_s, agent.default_allows)
         if link and (
-            service := _service(
-                name=name,
-                link=link,
-                resolver=resolver,
-                timeout_s=timeout_s,
-                agent=agent,
-                inputs=inputs,
-                permitted=permitted,
-            )
+            service := inputs.reuse(name, _service, name, agent.datacenter, link, *arguments)
         ):
             if service.access.may_have_peers and (peers := calling_peers(inputs, trust, name)):
                 names = names_leading_to(inputs, name, agent.datacenter, resolvers)
                 service = replace(service, peers=peers, exported_as=names)
+            subsets = {label: permitted(name, rows) for label, rows in service.subsets.items()}
             # A query selects this gateway as a whole, and not the instances behind it.
-            selected = dict.fromkeys(of_queries.get(go_lower(name), ()), service.subsets[""])
-            services.append(replace(service, subsets={**service.subsets, **selected}))
+            subsets |= dict.fromkeys(of_queries.get(go_lower(name), ()), subsets[""])
+            is_same = subsets == service.subsets
+            services.append(service if is_same else replace(service, subsets=subsets))
         yield
     return TerminatingGatewaySnapshot(
         datacenter=agent.datacenter,
@@ -79,30 +75,34 @@ def terminating_gateway_snapshot(
 
 
 def _service(
+    inputs: ProxyInputs,
     name: str,
+    datacenter: str,
     link: LinkedService,
     resolver: ServiceResolverConfigEntry,
+    destination: DestinationConfig | None,
     timeout_s: float,
-    agent: ProxyEnvironment,
-    inputs: ProxyInputs,
-    permitted: DestinationFilter,
+    default_allows: bool,
 ) -> ExternalService | None:
-    """Returns None while the service has no certificate, or the gateway's token may not act for it."""
+    """Returns the service with all its endpoints, including those that the gateway must not reach.
+
+    Returns None while it has no certificate, or the gateway's token may not act for it.
+    """
     subsets = {}
     leaf = leaf_of(name, inputs)
     central = inputs.get_section(f"the protocol of {name}", fetch.central, name)
-    access = inputs.get_section(f"the access to {name}", fetch.access, name, agent.default_allows)
+    access = inputs.get_section(f"the access to {name}", fetch.access, name, default_allows)
     for label, subset in {"": ServiceResolverSubset(), **(resolver.subsets or {})}.items():
         found = inputs.get_section(
             f"the subset {label!r} of {name}",
             fetch.instances,
             name,
-            agent.datacenter,
+            datacenter,
             subset,
             False,
         )
         subsets[label] = found.endpoints if found else ()
-    if destination := (inputs.get(fetch.destinations) or {}).get(name):
+    if destination:
         for address in destination.addresses or ():
             subsets[destination_subset(address)] = (ClusterEndpoint(address, destination.port),)
     mesh = inputs.get(fetch.mesh)
@@ -117,7 +117,7 @@ def _service(
         leaf=leaf,
         protocol=central.protocol,
         access=access,
-        subsets={label: permitted(name, endpoints) for label, endpoints in subsets.items()},
+        subsets=subsets,
         connect_timeout_s=timeout_s,
         balancer=resolver.load_balancer or None,
         rewrites_host=not (destination or link.disable_auto_host_rewrite),
