@@ -67,7 +67,7 @@ def command_requirements(request: Any) -> list[Requirement]:
         encoded = (bytes(op.intention) for op in request.ops or () if not is_nil(op.intention))
         changes = (decode(data, IntentionRequest) for data in encoded)
         found += requirements([change for change in changes if change.op != DELETE])
-    return list(dict.fromkeys(found))  # Each source of an entry may repeat them.
+    return list(dict.fromkeys(found))
 
 
 def guarded_requirements(value: Any) -> list[Requirement]:
@@ -126,7 +126,8 @@ def without_guarded_fields(value: Any, kept: Capability = Capability.NONE) -> An
         if is_removed:
             changes[field.name] = field.default
         elif field.name != _SIDECAR:
-            changes[field.name] = without_guarded_fields(item, kept)
+            if (rest := without_guarded_fields(item, kept)) is not item:
+                changes[field.name] = rest
         elif (body := _typed(item)) != (rest := without_guarded_fields(body, kept)):
             changes[field.name] = rest.as_stored()
     return replace(value, **changes) if changes else value
@@ -161,25 +162,37 @@ def _is_unsupported(field: Field) -> bool:
 
 
 def _search(value: Any, wanted: Callable[[Field], bool]) -> list[Requirement]:
-    """Returns the wanted fields that are in use, by dotted path. This runs for each write at each hop."""
-    found: list[Requirement] = []
+    """Returns the wanted fields that are in use, by dotted path. This runs for each write at each hop.
+
+    A field that many rows of a list use is returned once.
+    """
+    found: dict[tuple[str, type, str], Requirement] = {}
+    _collect(value, wanted, "", found)
+    return list(found.values())
+
+
+def _collect(
+    value: Any,
+    wanted: Callable[[Field], bool],
+    path: str,
+    found: dict[tuple[str, type, str], Requirement],
+) -> None:
     if isinstance(value, (list, tuple, dict)):
         for item in value.values() if isinstance(value, dict) else value:
-            found += _search(item, wanted)
+            _collect(item, wanted, path, found)
     elif isinstance(value, Struct):
+        struct = type(value)
         if wanted is _is_guarded and hasattr(value, "NEEDS") and value.NEEDS & GUARDED:
-            found.append(Requirement(f"Kind {getattr(value, 'KIND', '')}", value.NEEDS))
-        for field, is_wanted in _plan(type(value), wanted):
+            subject = f"{path}Kind {getattr(value, 'KIND', '')}"
+            found[subject, struct, ""] = Requirement(subject, value.NEEDS)
+        for field, is_wanted in _plan(struct, wanted):
             if (item := getattr(value, field.name)) == field.default:
                 continue
-            if is_wanted and _is_used(field, item):
-                found.append(Requirement(field.encode_name, field.needs))
-            if not (is_wanted and wanted is _is_unsupported):
-                for path, needs in _search(
-                    _typed(item) if field.name == _SIDECAR else item, wanted
-                ):
-                    found.append(Requirement(f"{field.encode_name}.{path}", needs))
-    return found
+            if is_wanted and (path, struct, field.name) not in found and _is_used(field, item):
+                found[path, struct, field.name] = Requirement(path + field.encode_name, field.needs)
+            if not (isinstance(item, str) or (is_wanted and wanted is _is_unsupported)):
+                inner = _typed(item) if field.name == _SIDECAR else item
+                _collect(inner, wanted, f"{path}{field.encode_name}.", found)
 
 
 def _typed(sidecar: dict[str, Any]) -> ServiceBody | None:
