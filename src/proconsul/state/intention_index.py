@@ -8,6 +8,8 @@ See docs/design/envoy.md.
 from collections.abc import Hashable, Iterable
 from operator import attrgetter
 
+from msgspec.structs import replace
+
 from proconsul.domain.mesh.config_entries.kinds import (
     ConfigEntry,
     ServiceIntentionsConfigEntry,
@@ -89,11 +91,22 @@ def _regroup(
 
 
 def _sources(entry: ConfigEntry | None) -> dict[str, list[SourceIntention]]:
-    by_name: dict[str, list[SourceIntention]] = {}
-    if isinstance(entry, ServiceIntentionsConfigEntry):
-        for source in entry.sources or ():
-            by_name.setdefault(go_lower(source.name), []).append(source)
-    return by_name
+    return entry.sources_by_name() if isinstance(entry, ServiceIntentionsConfigEntry) else {}
+
+
+def without_common_sources(
+    old: ServiceIntentionsConfigEntry, new: ServiceIntentionsConfigEntry
+) -> tuple[ServiceIntentionsConfigEntry, ServiceIntentionsConfigEntry]:
+    """Returns two versions of an entry without the callers that may do the same in both."""
+    if _for_all_sources(old) != _for_all_sources(new):
+        return old, new
+    before = old.sources_by_name()
+    after = new.sources_by_name()
+    changed = [name for name in before | after if before.get(name) != after.get(name)]
+    return (
+        replace(old, sources=[row for name in changed for row in before.get(name, ())]),
+        replace(new, sources=[row for name in changed for row in after.get(name, ())]),
+    )
 
 
 def _changed(tx: Transaction, destination: str, *keys: Hashable) -> None:

@@ -28,7 +28,7 @@ from proconsul.domain.mesh.intentions.entries import (
 from proconsul.domain.mesh.intentions.mutation import mutated
 from proconsul.domain.mesh.intentions.types import Intention, Ranked
 from proconsul.domain.mesh.requests import IntentionMatchEntry, IntentionQueryExact
-from proconsul.state import config_entries, intention_migration
+from proconsul.state import config_entries, intention_index, intention_migration
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_uuid, uuid_key
 from proconsul.state.table import INTENTIONS, METADATA
@@ -118,6 +118,22 @@ class Stored(NamedTuple):
     rows: list[Intention]
     entries: list[ServiceIntentionsConfigEntry]
 
+    def intentions(self) -> list[Intention]:
+        """Returns the intentions that apply, in no particular order."""
+        return merged(self.rows, [row for entry in self.entries for row in intentions_of(entry)])
+
+    def differences(self, later: Stored) -> tuple[list[Intention], list[Intention]]:
+        """Returns the intentions of one destination now and `later`, in the order in which they decide.
+
+        It may leave out those that are in both, since converting a source is slow.
+        """
+        first = self
+        if self.entries and later.entries and not (self.rows or later.rows):
+            old, new = intention_index.without_common_sources(self.entries[0], later.entries[0])
+            first = Stored([], [old])
+            later = Stored([], [new])
+        return sorted(first.intentions(), key=ixn.rank), sorted(later.intentions(), key=ixn.rank)
+
 
 class IntentionQueries:
     """Reads of intentions. They include those for other called sites, which `GroupNames` can resolve."""
@@ -181,12 +197,17 @@ class IntentionQueries:
         t = self._tables()
         key = (destination, self.is_migrated)
         if (ranked := t.ranked_intentions.get(key)) is None:
-            rows = () if self.is_migrated else t.intention_rows.get(destination, {}).values()
-            sources = intentions_of(entry) if (entry := self.entry(destination)) else []
-            ranked = Ranked(merged(rows, sources), is_migrated=self.is_migrated)
-            if rows or sources:
+            stored = self.stored_to(destination)
+            ranked = Ranked(stored.intentions(), is_migrated=self.is_migrated)
+            if stored.rows or any(entry.sources for entry in stored.entries):
                 t.ranked_intentions[key] = ranked
         return ranked
+
+    def stored_to(self, destination: str) -> Stored:
+        """Returns both forms for a name in lower case. There is at most one entry."""
+        rows = {} if self.is_migrated else self._tables().intention_rows.get(destination, {})
+        entry = self.entry(destination)
+        return Stored(list(rows.values()), [entry] if entry else [])
 
     def _prepare(self, destinations: Iterable[str]) -> Steps[None]:
         """Converts entries in steps, so that a consistent result can then be collected in one."""

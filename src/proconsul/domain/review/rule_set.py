@@ -129,10 +129,7 @@ class IntentionSet:
     def _destination(self, service: str) -> _Destination:
         if service not in self._read:
             entry = self.find_entry(service) or ServiceIntentionsConfigEntry(name=service)
-            sources: dict[str, list[SourceIntention]] = {}
-            for source in entry.sources or ():
-                sources.setdefault(go_lower(source.name), []).append(source)
-            self._read[service] = _Destination(entry, sources, {})
+            self._read[service] = _Destination(entry, entry.sources_by_name(), {})
         return self._read[service]
 
 

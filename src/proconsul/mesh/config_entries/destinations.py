@@ -179,7 +179,7 @@ def with_source(
     at = next((at for at, source in enumerate(before) if is_replaced(source)), len(before))
     rest = (source for source in before[at:] if not is_replaced(source))
     entry = entry.with_sources([*before[:at], *added, *rest])
-    if old.names_site and any(source != source.without_id() for source in entry.sources or ()):
+    if old.names_site and any(source.has_id for source in entry.sources or ()):
         entry = with_kept_ids(context, entry)
     for source in added:
         _require_one_spelling(entry, source)

@@ -30,6 +30,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
 from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions.types import Intention, IntentionRequest
 from proconsul.server.sites.groups import naming_group
+from proconsul.state.intentions import Stored
 from proconsul.state.store import Store
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
@@ -44,7 +45,7 @@ class RowsBefore(NamedTuple):
     """What a command may delete or change."""
 
     tokens: list[ACLToken]
-    sources: dict[str, list[Intention]]
+    sources: dict[str, Stored]
     """By destination."""
     members: Set[d.AccessKey] = frozenset()
     devices: tuple[DevicesConfigEntry, ...] = ()
@@ -76,7 +77,7 @@ class AccessJournal:
         devices = tuple(map(store.config_entries.devices, _entry_names(type_, request, DEVICES)))
         if not ((names or members or devices) and self._has_successor()):
             return None
-        sources = {name: store.intentions.to(name).all for name in sorted(names)}
+        sources = {name: store.intentions.stored_to(name) for name in sorted(names)}
         return RowsBefore([], sources, members, devices)
 
     def _has_successor(self) -> bool:
@@ -124,9 +125,9 @@ class AccessJournal:
                 yield d.AccessChange(key, True, 0, *term)
             for key in d.missing_ports(present, earlier) if latest.forced else ():
                 yield d.AccessChange(key, False, 0, *term)
-        for destination, rows in before.sources.items():
-            old = _allowing(rows)
-            new = _allowing(context.store.intentions.to(destination).all)
+        for destination, stored in before.sources.items():
+            later = context.store.intentions.stored_to(destination)
+            old, new = map(_allowing, stored.differences(later))
             for key, row in old.items():
                 if key not in new:
                     yield d.AccessChange(key, True, d.created_ns(row), *term)

@@ -93,6 +93,12 @@ class SourceIntention(GoStruct, frozen=True, gc=False):
         """True if it names a cluster peer, a sameness group or a partition."""
         return bool(self.peer or self.sameness_group or _unless_default(self.partition))
 
+    @property
+    def has_id(self) -> bool:
+        """True if it has a legacy ID or one of its times."""
+        times = (self.raw_legacy_create_time, self.raw_legacy_update_time)
+        return bool(self.legacy_id) or times != (NIL, NIL)
+
     def without_id(self) -> SourceIntention:
         """Returns the source without its legacy ID and times."""
         return replace(self, legacy_id="", raw_legacy_create_time=NIL, raw_legacy_update_time=NIL)
@@ -131,6 +137,13 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
     def has_scopes(self) -> bool:
         """True if a source is only for some called datacenters."""
         return any(map(scope_of, self.sources or ()))
+
+    def sources_by_name(self) -> dict[str, list[SourceIntention]]:
+        """Returns the sources by their names in lower case. Those of one name differ in peers or sites."""
+        by_name: dict[str, list[SourceIntention]] = {}
+        for source in self.sources or ():
+            by_name.setdefault(go_lower(source.name), []).append(source)
+        return by_name
 
     def named_groups(self) -> set[str]:
         """Returns the groups of datacenters that are the scope of a source."""
@@ -211,9 +224,9 @@ def _normal_source(source: SourceIntention, destination: str) -> SourceIntention
     datacenter = go_lower(source.datacenter or "")
     is_raised = shuts_out(datacenter, source.name, denies_everything=source.action == DENY)
     scope = scope_of(source)
-    return replace(
+    return structs.replace(  # It runs for all sources when one is written.
         source,
-        permissions=list(map(_normal_permission, source.permissions or ())) or None,
+        permissions=[_normal_permission(rule) for rule in source.permissions or ()] or None,
         precedence=precedence_of((namespace, source.name), (namespace, destination)) + is_raised,
         type=source_type(source.type, datacenter, is_scoped=bool(scope)),
         datacenter=datacenter or UNSET,
