@@ -180,7 +180,7 @@ def main() -> None:
     parser.add_argument(
         "--minutes", type=int, default=30, help="how long the later traffic is counted"
     )
-    parser.add_argument("--consul", help="the binary of Consul 1.16")
+    parser.add_argument("--consul", help="the binary of Consul 2.0.4")
     flags = parser.parse_args()
     idle_s = flags.minutes * MINUTE_S
     runs = [partial(measure_consul, flags.consul)] if flags.consul else []

@@ -313,7 +313,7 @@ def main() -> None:
         "--before", help="the source of another build, whose tunnel is measured too"
     )
     parser.add_argument(
-        "--consul", help="the binary of Consul 1.16, which has only direct gateways"
+        "--consul", help="the binary of Consul 2.0.4, which has only direct gateways"
     )
     parser.add_argument("--http", action="store_true", help="measure only the rows of HTTP calls")
     flags = parser.parse_args()
