@@ -27,7 +27,7 @@ sources, denies the named service in all datacenters. There, a denial of a whole
 named service.
 """
 
-import hashlib
+import uuid
 from collections.abc import Container, Iterable, Iterator, Sequence
 from copy import replace
 
@@ -50,18 +50,12 @@ from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.util.gocase import go_lower
 
-_ID_NAMESPACE = bytes.fromhex("5f0c1e527b0d4c569a531d6f3b8e2a47")
+_ID_NAMESPACE = uuid.UUID("5f0c1e52-7b0d-4c56-9a53-1d6f3b8e2a47")
 
 
 def source_id(source: str, destination: str) -> str:
-    """Returns the ID of a source of an entry. It is the same in all datacenters.
-
-    It is a UUID of version 5 (RFC 9562). `uuid.uuid5` would take four times as long for each source.
-    """
-    name = ascii((go_lower(source), go_lower(destination))).encode()
-    digits = hashlib.sha1(_ID_NAMESPACE + name, usedforsecurity=False).hexdigest()
-    variant = "89ab"[int(digits[16], 16) % 4]
-    return f"{digits[:8]}-{digits[8:12]}-5{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:32]}"
+    """Returns the ID of a source of an entry. It is the same in all datacenters."""
+    return str(uuid.uuid5(_ID_NAMESPACE, ascii((go_lower(source), go_lower(destination)))))
 
 
 def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> Intention:
@@ -69,10 +63,7 @@ def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -
     intention = Intention(
         # Without an ID, a write by ID cannot mistake it for the local source of that name.
         id=""
-        if source.peer
-        or source.datacenter
-        or source.destination_datacenter
-        or source.destination_group
+        if source.peer or source.datacenter or scope_of(source)
         else source.legacy_id or source_id(source.name, entry.name),
         description=source.description,
         source_name=source.name,

@@ -1,6 +1,5 @@
 """Intentions: precedence, what matches, what is valid, the hash."""
 
-import uuid
 from copy import replace
 from typing import override
 
@@ -149,7 +148,5 @@ def test_ids_that_cannot_be_looked_up(text: str, problem: str) -> None:
     assert id_problem("00000000-0000-0000-0000-000000000000") is None
 
 
-def test_the_id_of_a_source_is_a_uuid_of_version_5() -> None:
-    namespace = uuid.UUID("5f0c1e52-7b0d-4c56-9a53-1d6f3b8e2a47")
-    for name in ("wéb", "*", *map(str, range(100))):
-        assert source_id(name, "DB") == str(uuid.uuid5(namespace, ascii((name, "db"))))
+def test_the_id_of_a_source_is_the_same_in_every_release_and_ignores_case() -> None:
+    assert source_id("Wéb", "DB") == "64686b62-8e2d-5f57-97c2-0cff0e399cca"
