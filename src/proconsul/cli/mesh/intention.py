@@ -22,7 +22,6 @@ from proconsul.cli.mesh.disconnect import followed_scope, request_disconnect
 from proconsul.cli.mesh.intention_names import (
     Finder,
     destination_of,
-    is_scoped,
     needs_entry,
     parse_sides,
     refuse_mistakes,
@@ -58,7 +57,7 @@ def _sites(intention: Intention) -> str:
     """Returns the datacenters in which the intention applies to calls."""
     return (
         (", ".join(intention.covered_datacenters) or "no datacenter")
-        if is_scoped(intention)
+        if scope_of(intention)
         else "all"
     )
 
@@ -197,7 +196,7 @@ def get(parsed: Parsed) -> None:
         ["Action:", _action(intention)],
         ["ID:", intention.id],
     ]
-    if is_scoped(intention):
+    if scope_of(intention):
         rows.append(["Sites:", _sites(intention)])
     if intention.description:
         rows.append(["Description:", intention.description])
@@ -235,7 +234,7 @@ def list_all(parsed: Parsed) -> int:
         rows.append(
             [intention.id, source, _action(intention), destination, str(intention.precedence)]
         )
-    if any(map(is_scoped, intentions)):
+    if any(map(scope_of, intentions)):
         sites = ["Sites", *map(_sites, intentions)]
         rows = [[*row, cell] for row, cell in zip(rows, sites, strict=True)]
     out(columnize(rows))
@@ -276,10 +275,10 @@ def match(parsed: Parsed) -> None:
             # A match has only those that one datacenter enforces, without their sites.
             listed = [] if parsed["source"] else client.intention.list()
             stored = [row for row in listed if row.destination_name in (name, "*")]
-            if any(map(is_scoped, stored)) and not name.startswith(SCOPE_PREFIXES):
+            if any(map(scope_of, stored)) and not name.startswith(SCOPE_PREFIXES):
                 matches = stored
     for intention in matches:
-        out(_describe(intention) + (f" in {_sites(intention)}" if is_scoped(intention) else ""))
+        out(_describe(intention) + (f" in {_sites(intention)}" if scope_of(intention) else ""))
 
 
 @command(DRY_RUN, arrival.WAIT_FLAG, *NAMESPACED_FLAGS, usage="[options] SRC DST\n[options] ID")

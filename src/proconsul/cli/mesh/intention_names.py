@@ -26,12 +26,7 @@ def source_of(intention: Intention) -> str:
 def destination_of(intention: Intention) -> str:
     """Returns the destination with its datacenter or group, and without the default namespace."""
     name = _qualified(intention.destination_namespace, intention.destination_name)
-    return with_scope(scope_of(intention), name) if is_scoped(intention) else name
-
-
-def is_scoped(intention: Intention) -> bool:
-    """Returns True if the destination names a site or a group. `scope_of` would have to load msgspec."""
-    return bool(intention.destination_datacenter or intention.destination_group)
+    return with_scope(scope_of(intention), name)
 
 
 def shown(side: str) -> str:
@@ -42,7 +37,7 @@ def shown(side: str) -> str:
 
 def needs_entry(intention: Intention) -> bool:
     """Returns True if it names a peer or a site, so that it has no ID, and only its entry can hold it."""
-    return bool(intention.source_peer or intention.source_datacenter or is_scoped(intention))
+    return bool(intention.source_peer or intention.source_datacenter or scope_of(intention))
 
 
 def _qualified(namespace: str, name: str) -> str:

@@ -1,19 +1,20 @@
 """How commands and URLs name the site of a called service: `dc:factory1/plc` and `group:eu/ssh`."""
 
 import re
-from typing import Protocol, override
+from typing import NamedTuple, Protocol, override
 
-from msgspec import Struct, UnsetType
+lazy from msgspec import UnsetType
 
 SCOPE_PREFIXES = ("dc:", "group:")
 """How the destinations begin that name a datacenter or a group."""
 _NAME = re.compile("[a-z0-9_-]{1,63}")
 
 
-class Scope(Struct, frozen=True, order=True):
+class Scope(NamedTuple):
     """The datacenters whose services an intention is about: one, a group, or by default all.
 
-    It is false if it means all datacenters. At most one field is set.
+    It is false if it means all datacenters. At most one field is set. It is no `Struct`, because loading
+    msgspec would add a sixth to the time of `intention list`.
     """
 
     datacenter: str = ""
