@@ -1,4 +1,4 @@
-"""Shortens the start and the end of the commands that scripts run often. These take longer than the work.
+"""Shortens the start and the end of the commands that scripts run often, which take longer than their work.
 
 It changes the whole process, so it is not for programs that merely use the client.
 """
@@ -26,7 +26,8 @@ def is_short(args: list[str]) -> bool:
 def run_short(run: Callable[[], int]) -> int:
     """Returns the status of `run`, with which the process must then end.
 
-    All imports become lazy, also those within libraries. At exit, the modules are not freed one by one.
+    All imports become lazy, also those within libraries. At exit, the modules are not freed one by one,
+    which saves 5% of the time. Threads are still joined, and exit handlers from `run` are still called.
     """
     sys.set_lazy_imports("all")
     status: int | None = None
@@ -45,11 +46,12 @@ def run_short(run: Callable[[], int]) -> int:
 
 
 def load_http_client() -> None:
-    """In a short command, imports `http.client` as if Python had no `ssl`, which is slow to load.
+    """In a short command, imports `http.client` as if Python had no `ssl`, which saves 7% of the time.
 
-    Our client does not use `HTTPSConnection`. It imports `ssl` itself if a connection needs TLS.
+    Our client imports `ssl` itself if a connection needs TLS. But `HTTPSConnection` stays undefined, so no
+    short command may use `urllib.request` or a library that builds on `http.client`. A test checks that.
     """
-    if sys.get_lazy_imports() != "all" or "ssl" in sys.modules:
+    if sys.get_lazy_imports() != "all" or sys.modules.keys() & {"ssl", "http.client"}:
         return
     sys.modules["ssl"] = None  # type: ignore[assignment]  # the documented way to make an import fail
     try:

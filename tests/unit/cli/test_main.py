@@ -3,15 +3,17 @@
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+import grimp
 import pytest
 
 import proconsul
 from proconsul.cli.command import columnize
 from proconsul.cli.groups import GROUPS
 from proconsul.cli.main import COMMANDS, main
+from proconsul.cli.short_commands import is_short
 from proconsul.domain.mesh.config_entries.entry_types import ENTRY_TYPES
 from tests.unit.cli.cli_support import Agent, fake_agent
 
@@ -266,6 +268,39 @@ def test_a_short_command_loads_ssl_only_for_tls(scheme: str, agent: Agent) -> No
     done = _run_python(script, "kv", "get", f"-http-addr={scheme}://{address}", "k")
     assert done.stdout.split() == (["True"] if scheme == "https" else ["v", "False"])
     assert "Traceback" not in done.stderr
+
+
+@pytest.mark.ci
+def test_no_short_command_that_connects_can_import_a_user_of_https_connections() -> None:
+    """`load_http_client` leaves `http.client` without that class."""
+    graph = grimp.build_graph(
+        "proconsul",
+        include_external_packages=True,
+        exclude_type_checking_imports=True,
+        cache_dir=None,
+    )
+
+    def users(commands: Iterable[str]) -> set[str]:
+        starts = {"proconsul.cli" + COMMANDS[name][0].partition(":")[0] for name in commands}
+        modules = starts.union(*map(graph.find_upstream_modules, starts))
+        lines = (
+            row["line_contents"]
+            for module in modules & graph.find_modules_that_directly_import("urllib")
+            for row in graph.get_import_details(importer=module, imported="urllib")
+        )
+        return modules & {"urllib3", "requests"} | {line for line in lines if "request" in line}
+
+    assert len(users(["agent"])) > 2
+    assert not users(name for name in COMMANDS if is_short(name.split()) and name != "validate")
+
+
+@pytest.mark.ci
+def test_listing_intentions_does_not_load_msgspec(agent: Agent) -> None:
+    row = {"SourceName": "web", "DestinationName": "db", "DestinationGroup": "eu"}
+    agent.responses["/v1/connect/intentions"] = (200, [row])
+    loaded = modules_of("intention", "list")
+    assert "group:eu/db" in loaded
+    assert "msgspec" not in loaded
 
 
 @pytest.mark.ci
