@@ -44,7 +44,9 @@ KEYED_HEADERS = (
 )  # fmt: skip
 """If the handler or the audit log looks at any other header, the response is not stored."""
 CACHED_PATHS = (b"/v1/kv/", b"/v1/health/", b"/v1/catalog/")
-"""No other path has a method that `is_cacheable`, so other requests are spared the bookkeeping."""
+"""The routes that query a method with `is_cacheable`. A test derives the same list from the handlers.
+
+Other requests skip the lookup, and the recording that has to begin before a handler names its method."""
 _STORED = frozenset({200, 404})
 """Other responses are errors, which are logged and audited each time."""
 _OF_REQUESTS = tuple(f"consul.{part}." for part in ("api", "client.api"))

@@ -1,6 +1,7 @@
 """Responses in Consul's form: JSON as Go encodes it, and blocks of headers."""
 
 import hashlib
+import re
 from collections.abc import Iterable
 from urllib.parse import quote
 lazy from html import escape
@@ -17,6 +18,7 @@ _KEY_BYTES_MAX = 512
 _NOT_IN_KEY = frozenset({"index", "wait", "token", "pretty"})
 
 
+_CONTACT = re.compile(rb"X-Consul-Knownleader: \w+\r\nX-Consul-Lastcontact: \d+\r\n")
 _META_HEAD = (
     b"%bX-Consul-Index: %d\r\nX-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
     b"X-Consul-Query-Backend: %b\r\n%b%b"
@@ -77,8 +79,8 @@ def contact_head(known_leader: bool, last_contact_ns: int) -> bytes:
 
 def without_contact(head: bytes) -> tuple[bytes, bytes] | None:
     """Returns the headers before and after those of `contact_head`; None if `head` has none of these."""
-    before, found, rest = head.partition(b"X-Consul-Knownleader: ")
-    return (before, rest.split(b"\r\n", 2)[2]) if found else None
+    found = _CONTACT.search(head)
+    return None if found is None else (head[: found.start()], head[found.end() :])
 
 
 FAILED_QUERY_HEAD = meta_head(QueryMeta())

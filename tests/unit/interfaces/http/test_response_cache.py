@@ -5,6 +5,7 @@ import re
 import tracemalloc
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from copy import replace
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +25,10 @@ from proconsul.domain.kv.types import KeyRequest
 from proconsul.domain.log.messages import MessageType
 from proconsul.interfaces.http import response_cache
 from proconsul.interfaces.http.response_cache import KEY_BYTES_MAX
+from proconsul.interfaces.http.routes import OPERATIONS, build_api
+from proconsul.net.http import Response
 from proconsul.reads.cache import ENTRY_FRACTION
+from proconsul.reads.exchange import Exchange
 from proconsul.rpc import methods
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.settings.limits import Rates
@@ -58,13 +62,39 @@ async def test_a_response_is_cached_when_its_request_comes_for_the_second_time()
         assert (again.status, again.head, again.body) == (200, first.head, first.body)
 
 
-def test_only_the_services_behind_the_cached_paths_have_cacheable_methods() -> None:
-    """The responses of another service would never be stored."""
-    services = {
-        name.partition(".")[0] for name, each in methods.METHODS.items() if each.is_cacheable
-    }
-    paths = {f"/v1/{service.lower().replace('kvs', 'kv')}/".encode() for service in services}
+async def test_the_cached_paths_are_those_whose_handlers_query_a_cacheable_method(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The responses of a missing path would never be stored."""
+    http = HttpInMemory(has_all_reads=True)
+    monkeypatch.setattr(http.api, "_finish_later", lambda coroutine, *_: coroutine)
+    paths = set()
+    for operation in OPERATIONS:
+        if operation.method == "GET":
+            path = re.sub(r":\w+", "any", operation.path)
+            exchange = Exchange(None, None)
+            with exchange:
+                result = http.api(read_request(f"{path}?{operation.example_query}"))
+            if not isinstance(result, Response):
+                result.close()  # The cache, too, decides before the handler waits.
+            if exchange.is_cacheable:
+                paths.add(f"/v1/{path.split('/')[2]}/".encode())
     assert paths == set(response_cache.CACHED_PATHS)
+
+
+async def test_a_configured_header_is_not_mistaken_for_the_contact_to_the_leader() -> None:
+    async with _http_with_a_key() as http:
+        headers = {"X-Consul-Knownleader": "unknown", "X-Frame-Options": "DENY"}
+        config = replace(
+            http.api.config, http=replace(http.api.config.http, response_headers=headers)
+        )
+        http.serve(build_api(http.api.agent, config))
+        first = await http.send_request("/v1/kv/k")
+        await http.send_request("/v1/kv/k")
+        again = http.lookup("/v1/kv/k")
+        assert again is not None
+        assert b"X-Frame-Options: DENY" in again.head
+        assert again.head == first.head
 
 
 def _register(service: str, status: str = PASSING) -> Callable[[HttpInMemory], None]:
