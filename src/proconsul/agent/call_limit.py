@@ -15,14 +15,16 @@ class CallLimit:
         """A negative `rate` is no limit."""
         self._metrics = metrics
         self._allowance = CallAllowance(rate, burst)
-        self.is_set = rate >= 0
+
+    @property
+    def is_set(self) -> bool:
         """Whether there is a limit."""
+        return self._allowance.rate >= 0
 
     def change(self, rate: float, burst: int) -> None:
         """Take over new limits, and begin with a full bucket."""
         if (rate, burst) != (self._allowance.rate, self._allowance.burst):
             self._allowance = CallAllowance(rate, burst)
-            self.is_set = rate >= 0
 
     def admit(self, method: Method | None = None) -> None:
         """Counts a call. `method` is None for the transfer of a snapshot. Raises `RateExceededError`."""

@@ -114,13 +114,15 @@ class RequestLimits:
         self._rates = rates
         self._reads = _allowance(rates.read_rate)
         self._writes = _allowance(rates.write_rate)
-        self.enabled = rates.mode != DISABLED
+
+    @property
+    def enabled(self) -> bool:
         """True if requests are counted."""
+        return self._rates.mode != DISABLED
 
     def change(self, rates: Rates) -> None:
         """Applies new limits. A limit that did not change keeps its count."""
         old, self._rates = self._rates, rates
-        self.enabled = rates.mode != DISABLED
         if old.read_rate != rates.read_rate:
             self._reads = _allowance(rates.read_rate)
         if old.write_rate != rates.write_rate:

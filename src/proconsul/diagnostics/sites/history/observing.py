@@ -23,7 +23,6 @@ from proconsul.diagnostics.sites.history.rows import (
     row_of,
 )
 from proconsul.domain import errors
-from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.acl.people import person_of
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.diagnosis import changes as c
@@ -93,7 +92,7 @@ class ChangeObserver:
         handler = endpoint.handler
 
         def observed(request: Any, call: Call) -> Awaitable[Any]:
-            token = self._token(request, call)
+            token = self._token(request)
             is_routine = method in _OF_PEOPLE and not (token and person_of(token))
             if is_routine or getattr(request, "dry_run", False):
                 return handler(request, call)
@@ -104,14 +103,11 @@ class ChangeObserver:
             endpoint.handler = observed
         return endpoint
 
-    def _token(self, request: Any, call: Call) -> ACLToken | None:
+    def _token(self, request: Any) -> ACLToken | None:
         """Returns the request's token. Call it before the write, which may delete that token."""
         if not (self._tokens.settings.enabled and hasattr(request, "token")):
             return None
-        secret = request.token or ANONYMOUS_SECRET
-        is_valid = call.authorizer is not NOBODY and not call.branch  # It was resolved just now.
-        stored = self._context.store.acl.token_by_secret(secret).value if is_valid else None
-        return stored or self._tokens.peek(secret)[1]
+        return self._tokens.peek(request.token or ANONYMOUS_SECRET)[1]
 
     async def _handle(
         self, method: Method, change: PendingChange, handler: Handler, call: Call
