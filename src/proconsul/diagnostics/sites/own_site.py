@@ -83,8 +83,6 @@ class OwnSite:
         self._services = SingleFlight.of_task("site-services", self._summarise, context.spawn, 0.0)
         self._budget = TokenBucket(FOLLOWED_MS_PER_S, FOLLOWED_BURST_MS)
         self._summary = SiteSummary(context)
-        self._summarised: object = None
-        """The inputs with which the last complete summary began."""
         self._health = SingleFlight.of_task("site-health", self._inspect, context.spawn, 0.0)
         self._inspected_leader: object = None
         self._sends_alerts: dict[str, bool] = {}
@@ -111,6 +109,7 @@ class OwnSite:
         asked_at = self._clock()
         deadline = asked_at + WAIT_S
         known = None
+        report = SiteReport()
         while True:
             limits = BRANCH_LIMITS if self._context.is_branch else MEMBER_LIMITS
             whole = await self._current(request, asked_at)
@@ -171,23 +170,19 @@ class OwnSite:
     async def _current_services(self, request: SiteReportRequest) -> SiteReport:
         """A server without a leader may have an old or empty catalog, so nothing counts as missing there."""
         may_summarise = not request.min_query_index or self._budget.take(self._clock(), 0)
-        if may_summarise and self._summary_inputs() != self._summarised:
+        if may_summarise and not self._summary.is_current(self._datacenters()):
             await self._services
         if self._parts.routes.heard_from_leader():
             return self._summary.report
         return replace(self._summary.report, serving=None)
 
-    def _summary_inputs(self) -> tuple[object, set[str]]:
-        context = self._context
-        state = context.store.version, context.membership.roles
-        return state, {*self._parts.network.router.datacenters()}
+    def _datacenters(self) -> set[str]:
+        return {*self._parts.network.router.datacenters()}
 
     async def _summarise(self) -> None:
         """Updates the summary of the services, and accounts for its cost."""
         started = self._clock()
-        state, datacenters = self._summary_inputs()
-        await self._summary.refresh(datacenters)
-        self._summarised = state, datacenters
+        await self._summary.refresh(self._datacenters())
         spent_s = self._clock() - started
         self._budget.overdraw(self._clock(), round(spent_s * 1000))
         pause_s = spent_s / CPU_SHARE_MAX

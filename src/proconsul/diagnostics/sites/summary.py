@@ -4,7 +4,6 @@ It tells `SummaryBuilder` which names have changed, and reads only the rows that
 """
 
 from collections.abc import Iterator, Set
-from itertools import product
 
 from proconsul.diagnostics.calls.site_facts import DatacenterFacts, FactTopic, InstanceList, Lookup
 from proconsul.diagnostics.sites.services import EVERYTHING_READ, SummaryBuilder
@@ -51,14 +50,22 @@ class SiteSummary:
         self._reported: object = None
         """The inputs of `report`; None while a `refresh` has not finished."""
 
+    def is_current(self, datacenters: Set[str]) -> bool:
+        """Returns True if `refresh` would have nothing to do."""
+        return self._inputs(datacenters) == self._reported
+
+    def _inputs(self, datacenters: Set[str]) -> object:
+        return self._store.version, self._context.membership.roles, frozenset(datacenters)
+
     async def refresh(self, datacenters: Set[str]) -> None:
         """Updates `report`. `datacenters` are those with a known server."""
+        if self.is_current(datacenters):
+            return
+        inputs = self._inputs(datacenters)
+        self._reported = None
         context = self._context
         nearest = sorted(datacenters - {context.datacenter})
         roles = context.membership.roles
-        if (inputs := (self._store.version, nearest, roles)) == self._reported:
-            return
-        self._reported = None
         ranking = self._store.metadata.get(RANKING).value or []
         self._note_changes(
             (roles, nearest, {row.datacenter for row in ranking}, [*self._catalogs()])
@@ -160,8 +167,8 @@ class SiteSummary:
                 for row in (yield from query).value:
                     instances[peer, go_lower(row.node.node), go_lower(row.service.id)] = row
             if topic is FactTopic.SERVICE:
-                keys = product(_ENTRY_KINDS, [go_lower(name)])
-                entries += filter(None, map(store.tables.config_entries.get, keys))
+                found = (store.config_entries.find(kind, name) for kind in _ENTRY_KINDS)
+                entries += filter(None, found)
             elif topic is FactTopic.INTENTIONS_TO:
                 intentions += store.intentions.to(name).all
             elif topic is FactTopic.INTENTIONS_FROM:
