@@ -224,7 +224,10 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "services remove": (".machine.services:remove", "Undoes services add"),
     "services restore": (".machine.restore:run", "Adds the services of a replaced machine again"),
     "services undrain": (".machine.drain:undrain", "Undoes services drain"),
-    "setup": (".setup.command:run", "Sets this machine up as a server, gateway, edge or client"),
+    "setup": (
+        ".setup.command:run",
+        "Sets this machine up as a server, gateway, edge, SSH entrance or client",
+    ),
     "snapshot decode": (
         ".snapshot.contents:decode_records",
         "Prints the records of a snapshot file",
