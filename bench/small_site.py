@@ -14,7 +14,14 @@ minutes is not counted.
 After a first call and a pause, all sites idle at the same time, and nothing asks them anything. Traffic is
 counted at the site's interface, in both directions and with all headers. Memory is read after that. It is the
 PSS of a site alone on its machine: each physical page that the site's processes map counts once and in full,
-whatever else on this host shares it. Then the hubs take turns with new connections and downloads.
+whatever else on this host shares it.
+
+Then the hubs take turns with new connections and downloads. The first byte is a median, with both tunnels
+open and a pause before each call. The CPU for a GB is that of the sending site, without the hub's.
+
+The links are virtual, with no delay and no loss. They pass TCP in segments of up to 64 kB, as a network card
+with offloading does, while this Nebula makes system calls for each packet of 1,300 bytes. So the CPU for a GB
+favours us on a machine without offloading, and says nothing about later releases of Nebula.
 """
 
 import argparse
