@@ -10,7 +10,7 @@ from proconsul.util.gocase import go_lower
 
 def server_of(member: Member) -> ServerMeta | None:
     """Returns the server data of a member; None if it is not a server."""
-    if member.tags.get("role") != "consul":
+    if member.tags.get("role") != "consul":  # Clients would evict the servers from the cache.
         return None
     return _parse(member.name, member.address[0], tuple(member.tags.items()))
 

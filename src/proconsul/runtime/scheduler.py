@@ -77,7 +77,7 @@ class Scheduler:
             self._schedule()
         return now < self._deadline
 
-    def first_turn_s(self) -> float:
+    def first_run_s(self) -> float:
         """Returns how long a new computation runs before it is queued.
 
         That is the rest of the allowance while nothing waits, because queueing costs more than many scans.
@@ -307,7 +307,7 @@ async def run_steps[T](steps: Steps[T], *, internal: bool = False) -> T:
     """
     scheduler = running_scheduler()
     try:
-        _advance(steps, scheduler.clock, scheduler.first_turn_s())
+        _advance(steps, scheduler.clock, scheduler.first_run_s())
     except StopIteration as done:
         value: T = done.value
         return value
@@ -334,7 +334,7 @@ def start_steps[T](steps: Steps[T], *, internal: bool = False) -> asyncio.Future
     """Does the same as `run_steps`, but returns a future. Cancelling it stops the computation."""
     scheduler = running_scheduler()
     try:
-        _advance(steps, scheduler.clock, scheduler.first_turn_s())
+        _advance(steps, scheduler.clock, scheduler.first_run_s())
     except StopIteration as done:
         result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         result.set_result(done.value)
@@ -366,7 +366,7 @@ def unlimited() -> Iterator[None]:
 
 
 def _advance(steps: Steps[Any], clock: Callable[[], float], seconds: float) -> None:
-    """Runs steps for so long. Raises `StopIteration` at their end."""
+    """Runs steps for `seconds`, and at least one. Raises `StopIteration` at their end."""
     until = clock() + seconds
     next(steps)
     while clock() < until:

@@ -13,6 +13,7 @@ type _Timer = tuple[_Count, str, Labels]
 ENTRIES_MAX = 256
 """A request counts a handful of things, but a blocking query may count for minutes."""
 SHARED_MAX = 256
+"""How many different results of `MetricsRecording.only` are kept for sharing."""
 
 
 class MetricsRecording:

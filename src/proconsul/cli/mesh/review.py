@@ -24,7 +24,7 @@ _SPARED = (
 
 
 type Remarks = list[Remark]
-"""As an alias, it does not make commands that only read load the client's models."""
+"""`NamedTuple` evaluates annotations, but not this alias. So an import of this module loads no models."""
 
 
 class Reviewed(NamedTuple):

@@ -72,7 +72,7 @@ class ApiRequest:
         if forwarded := self.request.header(b"x-forwarded-for"):
             with suppress(ValueError):
                 return str(ipaddress.ip_address(forwarded.partition(",")[0].strip()))
-        return self.request.peer[0]
+        return self.request.peer[0]  # It is canonical already, and empty for a Unix socket.
 
     def uint64(self, name: str) -> int:
         """Returns a parameter as an unsigned number. Raises `HttpError` 500 with Go's text."""

@@ -11,6 +11,7 @@ from proconsul.domain.catalog.types import NodeService
 from proconsul.state.tables import InstanceKey, Likeness, Tables
 
 GROUPS_MAX = 256
+"""Bounds the work of a function here, which cannot be interrupted."""
 
 
 def likeness(row: NodeService) -> Likeness:
@@ -26,7 +27,8 @@ def likeness(row: NodeService) -> Likeness:
 def thinned_service(t: Tables, name: str) -> Iterable[InstanceKey]:
     """Returns instances of a service that include the first of each group. `name` is in lower case.
 
-    A group never spans two services, so the sizes of the groups tell when all of them are found.
+    A group never spans two services, so the sizes of the groups tell when all of them are found. If the
+    first `GROUPS_MAX` instances do not reveal all groups, it returns every instance.
     """
     instances = t.service_names.get(name, {})
     rows = (t.services[node][service_id] for node, service_id in islice(instances, GROUPS_MAX))

@@ -50,7 +50,7 @@ COPY_S = 30.0
 BATCH_S = 2.0
 """Changes are collected for this long, and then saved and announced together."""
 QUICK_EVENTS_MAX = 4
-"""So many small events are described on the event loop, and any others on a thread."""
+"""Up to this many small events are described on the event loop. Other batches go to a thread."""
 ACCOUNT_DELAY_S = LOOK_S + 1
 """A site's account ends with its last look, so the hub waits for the site's first look after the gap."""
 ACCOUNT_ATTEMPTS_MAX = 5

@@ -1,4 +1,4 @@
-"""The three results of a decision. Commands load only this module of the package, which is large."""
+"""The three results of a decision. They have their own module, so that commands need not load the model."""
 
 from enum import StrEnum
 

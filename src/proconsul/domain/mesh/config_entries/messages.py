@@ -55,6 +55,8 @@ from proconsul.wire import msgpack
 from proconsul.wire.msgpack_depth import count_values, cut_deep_values
 
 _MAPS = frozenset(bytes((first,)) for first in (*range(0x80, 0x90), 0xDE, 0xDF))
+_ARRAY_OF_TWO = b"\x92"
+"""With this msgpack header before them, one call decodes two consecutive values."""
 
 
 class _ProxyWithProtocol(c.ProxyConfigEntry, frozen=True, gc=False):
@@ -130,8 +132,8 @@ class _Request(msgspec.Struct, frozen=True, array_like=True):
 
 
 def _read_request(data: bytes | memoryview) -> tuple[str, _RequestBody]:
-    """Returns the kind and the body, which it decodes together as a list. Raises `WireError`."""
-    request = decode(b"\x92" + view_of(data), _Request)
+    """Returns the kind and the body, which follow each other in `data`. Raises `WireError`."""
+    request = decode(_ARRAY_OF_TWO + view_of(data), _Request)
     return str(view_of(request.kind), "utf-8", "surrogateescape"), request.body
 
 
