@@ -55,7 +55,8 @@ def entry_view(row: DirEntry) -> KVPair:
     )
 
 
-def _entry_size(row: DirEntry) -> int:
+def entry_size(row: DirEntry) -> int:
+    """Returns the length of the strings and bytes in an entry, for `Rows.size`."""
     return len(row.key) + len(row.raw_value) + len(row.session)
 
 
@@ -101,7 +102,7 @@ def _get(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResul
             head = api.meta(out)
             if not out.entries:
                 return Response(404, b"", head)
-            return api.json(req, Rows(out.entries, entry_view, _entry_size), head, cache=True)
+            return api.json(req, Rows(out.entries, entry_view, entry_size), head, cache=True)
 
         return api.query(methods.KVS_LIST, request, render_tree, heed_max_stale=False)
     req.required_rest("Missing key name")
@@ -113,7 +114,7 @@ def _get(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResul
         if req.params and req.has("raw"):
             return Response(200, out.entries[0].value, head + _RAW_HEAD)
         if len(out.entries[0].raw_value) > SHORT_BYTES:
-            return api.json(req, Rows(out.entries, entry_view, _entry_size), head, cache=True)
+            return api.json(req, Rows(out.entries, entry_view, entry_size), head, cache=True)
         return api.json(req, [entry_view(out.entries[0])], head)
 
     return api.query(methods.KVS_GET, request, render, heed_max_stale=False)

@@ -35,7 +35,7 @@ from proconsul.domain.kv.types import DirEntry
 from proconsul.interfaces.http.api import HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, decode_errors
 from proconsul.interfaces.http.json_body import Rows
-from proconsul.interfaces.http.kv import entry_view
+from proconsul.interfaces.http.kv import entry_size, entry_view
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import contact_head, filtered_head, meta_view
@@ -195,8 +195,7 @@ def _view(out: TxnResponse | TxnReadResponse) -> dict[str, Any]:
 
 def _size(result: TxnResult) -> int:
     """Rows of the catalog are not measured, so they count as large."""
-    row = result.kv
-    return len(row.key) + len(row.raw_value) + len(row.session) if row else ROW_BYTES_MAX
+    return entry_size(result.kv) if result.kv else ROW_BYTES_MAX
 
 
 def _result(result: TxnResult) -> dict[str, Any]:
