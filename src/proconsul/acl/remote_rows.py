@@ -173,6 +173,8 @@ class RemoteRows:
                 self._note_disabled(error)
                 self._index = 0
                 await next_poll(QUERY_RETRY_S)
+                if _is_lasting_refusal(error):
+                    break
         await asyncio.sleep(earliest - self._env.monotonic())
         self._cached.clear()
         for cache in (self.tokens, self.policies, self.roles):
@@ -362,6 +364,12 @@ class RemoteRows:
             ttl_s = self._settings.disabled_ttl_s
             log.debug("ACLs disabled on upstream servers, will retry: retry_interval=%gs", ttl_s)
             self._disabled_until = self._env.monotonic() + ttl_s
+
+
+def _is_lasting_refusal(error: Exception) -> bool:
+    """A branch may not ask the primary for tokens. It tries to until its own copies have arrived."""
+    is_outage = isinstance(error, errors.UncheckedTokenError)
+    return isinstance(error, errors.PermissionDeniedError) and not is_outage
 
 
 def _existing[T](rows: Iterable[T | None]) -> list[T]:

@@ -33,6 +33,7 @@ def test_the_agent_of_an_idle_branch_rarely_wakes_up(
     print(f"[measured] {alone.total()} wake-ups, {timers.total()} timers")
     assert alone.total() <= WAKEUPS_MAX, f"use an event or `next_poll`: {alone.most_common(8)}"
     assert timers.total() <= TIMERS_MAX, f"wait for an event: {timers.most_common(8)}"
+    assert not timers["acl.remote_rows.RemoteRows.expire_at_change"]  # A branch is always refused.
 
     monkeypatch.setattr(stall, "CHECK_S", 0.23)  # It is too short to be shared.
     alone = count_wakeups(federation["t1"], 60).alone

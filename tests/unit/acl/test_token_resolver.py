@@ -319,6 +319,25 @@ async def test_a_change_on_the_servers_expires_cached_permissions_before_their_t
     assert not await world.reads()
 
 
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("failure", "is_repeated"),
+    [(errors.PermissionDeniedError(), False), (errors.NoServersError(), True)],
+)
+async def test_the_watch_for_changes_outlasts_an_outage_but_not_a_refusal(
+    failure: Exception, *, is_repeated: bool
+) -> None:
+    world = World()
+    world.servers.failure = failure
+    assert not await world.reads()
+    watcher = asyncio.ensure_future(world.resolver.watch_remote_rows())
+    await asyncio.sleep(10)
+    world.servers.requests.clear()
+    await asyncio.sleep(10)
+    watcher.cancel()
+    assert bool(world.servers.requests) is is_repeated
+
+
 async def test_a_cached_token_is_refused_once_it_has_expired() -> None:
     world = World()
     world.servers.tokens["s"] = replace(TOKEN, raw_expiration_time=raw_time(110 * 10**9))
