@@ -8,7 +8,7 @@ import os
 import socket
 import struct
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from ipaddress import ip_address, ip_network
 
 from proconsul.runtime import portable
@@ -26,17 +26,18 @@ _REQUEST = 0x1
 _DUMP_REQUEST = 0x301
 _CHANGE_GROUPS = 0x551
 """RTMGRP_LINK, and the groups for the addresses and the routes of IPv4 and IPv6."""
-_LOOPBACK_INDEX = 1
+_LOOPBACK_INDEX = struct.pack("=I", 1)
 _IFLA_MASTER = 10
 _IFLA_LINKINFO = 18
 _IFLA_INFO_KIND = 1
 _IFA_ADDRESS = 1
+_IFA_LOCAL = 2
 _RTA_OIF = 4
 _RTA_GATEWAY = 5
 _TYPE_MASK = 0x3FFF
 _TCP_LISTEN = 10
 _CONNECTED_STATES = 0xFFF & ~(1 << _TCP_LISTEN)
-_LISTENER_ID = struct.Struct("=2s2x16s16xIii")
+_LISTENER_ID = struct.Struct("=2s2x16s16x4sii")
 """An `inet_diag_sockid` without a peer: the port, the address, the interface, and the cookie."""
 _OWNER = struct.Struct("=64xII")
 """The user and the inode at the end of `inet_diag_msg`."""
@@ -59,15 +60,20 @@ class ListenerLookup:
         """`hosts` are IP addresses of this machine. Anything else is ignored."""
         # Without the kernel's module, a lookup fails as if nothing listened. Only a dump reports that.
         _ = list(_dump(_SOCK_DIAG, _DIAG_BY_FAMILY, _diag_request(socket.AF_INET, 0, bytes(48))))
-        self._addresses = [ip_address(host).packed for host in hosts if is_ip(host)]
+        # A listener may be bound to the interface of its address.
+        interfaces = dict(_addresses_with_interfaces())
+        addresses = (ip_address(host).packed for host in hosts if is_ip(host))
+        self._addresses = {row: interfaces.get(row, _LOOPBACK_INDEX) for row in addresses}
         self._kernel = portable.open_netlink(_SOCK_DIAG)
         self._kernel.setblocking(False)  # The kernel responds during `send`.
 
     def listens(self, port: int) -> bool:
         """Returns True if the port has a listener at one of the hosts, or at all addresses."""
-        for address in self._addresses:
+        if port >> 16:  # A registration may have any number.
+            return False
+        for address, interface in self._addresses.items():
             family = socket.AF_INET if len(address) == 4 else socket.AF_INET6
-            socket_id = _LISTENER_ID.pack(port.to_bytes(2), address, _LOOPBACK_INDEX, -1, -1)
+            socket_id = _LISTENER_ID.pack(port.to_bytes(2), address, interface, -1, -1)
             request = _diag_request(family, 1 << _TCP_LISTEN, socket_id)
             self._kernel.send(_message(_DIAG_BY_FAMILY, _REQUEST, request))
             if _HEADER.unpack(self._kernel.recv(_HEADER.size))[1] == _DIAG_BY_FAMILY:
@@ -80,15 +86,17 @@ class ListenerLookup:
 
 
 @contextmanager
-def network_changes() -> Iterator[asyncio.Event]:
-    """Yields an event that is set whenever an interface, an address or a route changes."""
+def next_network_change() -> Iterator[asyncio.Event]:
+    """Yields an event that is set at the next change of an interface, an address or a route.
+
+    Later ones need a new socket, because uvloop stops watching one whose buffer has overflowed.
+    """
     loop = asyncio.get_running_loop()
     changed = asyncio.Event()
 
     def notice() -> None:
         changed.set()
-        with suppress(OSError):  # The buffer has overflowed.
-            kernel.recv(1)
+        loop.remove_reader(kernel.fileno())
 
     with portable.open_netlink(_ROUTE) as kernel:
         kernel.setblocking(False)
@@ -142,6 +150,13 @@ def container_networks() -> frozenset[str]:
             if network.is_private and not network.is_link_local:
                 networks.add(str(network))
     return frozenset(networks)
+
+
+def _addresses_with_interfaces() -> Iterator[tuple[bytes, bytes]]:
+    for message in _dump(_ROUTE, _GET_ADDRESS, bytes(_ADDRESS_BYTES)):
+        row = _attributes(message[_ADDRESS_BYTES:])
+        # On a point-to-point link, `_IFA_ADDRESS` is that of the other end.
+        yield row.get(_IFA_LOCAL) or row.get(_IFA_ADDRESS, b""), message[_INDEX]
 
 
 def _diag_request(family: int, states: int, socket_id: bytes) -> bytes:

@@ -32,6 +32,12 @@ def test_a_listener_counts_until_it_closes_although_its_connections_stay(
         assert not lookup.listens(port)
 
 
+@pytest.mark.parametrize("port", [-1, 65536, 1 << 40])
+def test_a_registered_port_that_cannot_exist_has_no_listener(port: int) -> None:
+    with closing(ListenerLookup(["127.0.0.1"])) as lookup:
+        assert not lookup.listens(port)
+
+
 def in_namespace(script: str) -> str:
     start = 'ip link set lo up; exec "$0" -c "$1"'
     argv = ["unshare", "--net", "sh", "-ec", start, sys.executable, script]
@@ -53,6 +59,30 @@ servers = [
 print(*filter(ListenerLookup(["127.0.0.1", "::1"]).listens, range(1, 6)))
 """
     assert in_namespace(script) == "1 2 3 4"
+
+
+@pytest.mark.ci
+@pytest.mark.netns
+def test_a_listener_that_is_bound_to_the_interface_of_an_address_counts() -> None:
+    script = """
+import socket, subprocess
+from proconsul.net.netlink import ListenerLookup
+for change in (
+    "link add eth0 up type veth peer name eth1",
+    "link set eth1 up",
+    "address add 10.0.0.1 peer 10.0.0.2 dev eth0",
+    "address add fd00::1/64 dev eth0 nodad",
+):
+    subprocess.run(["ip", *change.split()], check=True)
+servers = []
+for port, host in enumerate(("10.0.0.1", "0.0.0.0", "fd00::1"), start=1):
+    servers.append(server := socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET))
+    server.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+    server.bind((host, port))
+    server.listen()
+print(*filter(ListenerLookup(["127.0.0.1", "10.0.0.1", "fd00::1"]).listens, range(1, 5)))
+"""
+    assert in_namespace(script) == "1 2 3"
 
 
 @pytest.mark.ci
@@ -90,3 +120,36 @@ async def main():
 uvloop.run(main())
 """
     assert in_namespace(script) == "1010"
+
+
+@pytest.mark.ci
+@pytest.mark.netns
+def test_the_bridges_are_still_followed_after_the_kernel_has_dropped_messages() -> None:
+    script = """
+import asyncio, subprocess, types, uvloop
+from proconsul.mesh.proxycfg import host
+
+def ip(*changes):
+    subprocess.run(["ip", "-batch", "-"], input="\\n".join(changes), text=True, check=True)
+
+async def main():
+    listed = asyncio.Queue()
+
+    async def compute(call):
+        listed.put_nowait(None)
+        return call()
+
+    host.BRIDGES_PAUSE_S = 0
+    host.compute = compute
+    ip("link add docker0 up type bridge", "address add 172.17.0.1/16 dev docker0")
+    query = types.SimpleNamespace(value=frozenset({"172.17.0.0/16"}))
+    task = asyncio.create_task(host._container_networks(query))
+    await listed.get()
+    ip(*(f"route add 10.{n // 256}.{n % 256}.0/24 dev lo" for n in range(10_000)))
+    await listed.get()
+    ip("link del docker0")
+    print(len(await asyncio.wait_for(task, 20)))
+
+uvloop.run(main())
+"""
+    assert in_namespace(script) == "0"

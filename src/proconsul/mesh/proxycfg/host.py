@@ -78,10 +78,9 @@ class HostMonitor:
 
 async def _container_networks(query: ProxyQuery) -> frozenset[str]:
     try:
-        with netlink.network_changes() as changed:
-            while True:
-                await asyncio.sleep(0 if query.value is None else BRIDGES_PAUSE_S)
-                changed.clear()
+        while True:
+            await asyncio.sleep(0 if query.value is None else BRIDGES_PAUSE_S)
+            with netlink.next_network_change() as changed:
                 if (networks := await compute(netlink.container_networks)) != query.value:
                     return networks
                 await changed.wait()
