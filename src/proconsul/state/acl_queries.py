@@ -30,7 +30,7 @@ class AclQueries:
     """Reads for the endpoints, the resolver, replication and the leader.
 
     IDs and names may be in any case of letters. Methods that take an ID raise `StateError` if it is not a
-    UUID.
+    UUID. Those that begin with `find` return only the row, without the cost of an index and a watch.
     """
 
     __slots__ = (
@@ -68,10 +68,11 @@ class AclQueries:
     # -- policies, roles, auth methods and binding rules -----------------------------------
 
     def by_id[Row: TableRow](self, table: Table[Row], row_id: str) -> QueryResult[Row | None]:
+        return self._result(table, self.find(table, row_id))
+
+    def find[Row: TableRow](self, table: Table[Row], row_id: str) -> Row | None:
         _check_id(row_id, table)
-        return self._result(
-            table, self._fresh(table, table.rows(self._tables()).get(uuid_key(row_id)))
-        )
+        return self._fresh(table, table.rows(self._tables()).get(uuid_key(row_id)))
 
     def by_ids[Row: TableRow](
         self, table: Table[Row], ids: Iterable[str]
@@ -93,7 +94,10 @@ class AclQueries:
         return result._replace(value=(yield from map_rows(result.value, self.refresher(table))))
 
     def by_name[Row: TableRow](self, table: Table[Row], name: str) -> QueryResult[Row | None]:
-        return self._result(table, self._fresh(table, table.named(self._tables(), go_lower(name))))
+        return self._result(table, self.find_by_name(table, name))
+
+    def find_by_name[Row: TableRow](self, table: Table[Row], name: str) -> Row | None:
+        return self._fresh(table, table.named(self._tables(), go_lower(name)))
 
     def stored[Named: (ACLPolicy, ACLRole)](self, table: Table[Named], row_id: str) -> Named | None:
         """Returns a row cheaply: the ID is not checked, and the links are not brought up to date."""
@@ -135,12 +139,22 @@ class AclQueries:
 
     def token_by_secret(self, secret: str) -> QueryResult[ACLToken | None]:
         """Expired or not."""
-        return self._result(TOKENS, self._fresh(TOKENS, TOKENS.rows(self._tables()).get(secret)))
+        return self._result(TOKENS, self.find_by_secret(secret))
+
+    def find_by_secret(self, secret: str) -> ACLToken | None:
+        """Expired or not."""
+        token = TOKENS.rows(self._tables()).get(secret)
+        return token and self._refreshed_token(token)
 
     def token_by_accessor(self, accessor: str) -> QueryResult[ACLToken | None]:
         """Expired or not."""
+        return self._result(TOKENS, self.find_by_accessor(accessor))
+
+    def find_by_accessor(self, accessor: str) -> ACLToken | None:
+        """Expired or not."""
         _check_id(accessor, TOKENS)
-        return self.by_name(TOKENS, accessor)
+        token = TOKENS.named(self._tables(), go_lower(accessor))
+        return token and self._refreshed_token(token)
 
     def tokens(
         self, *, local: bool, global_: bool, policy: str = "", role: str = "", method: str = ""

@@ -94,6 +94,11 @@ class Store:
         """Changes with every commit: what was read under the same version is still true."""
         return self._watches.version
 
+    @property
+    def generation(self) -> int:
+        """Counts replacements of the whole state, after which indexes no longer compare."""
+        return self._watches.generation
+
     def changed_since(self, version: int, *topics: str) -> set[str] | None:
         """Returns each name for which a later commit fired the watch (topic, name); None if unknown."""
         return self._watches.changed_since(version, topics)

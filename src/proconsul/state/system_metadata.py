@@ -62,8 +62,12 @@ class MetadataQueries:
 
     def get[T](self, record: Record[T], record_id: str = "") -> QueryResult[T | None]:
         """Returns one record, or None."""
+        return self._result(self.find(record, record_id))
+
+    def find[T](self, record: Record[T], record_id: str = "") -> T | None:
+        """Returns one record or None, without the cost of an index and a watch."""
         value = self.row(record.key(record_id)).value
-        return self._result(record.decode(value) if value else None)
+        return record.decode(value) if value else None
 
     def watch[T](self, record: Record[T]) -> Watch:
         """Returns a watch for a single record that has no ID and is not portable."""

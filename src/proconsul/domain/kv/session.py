@@ -15,7 +15,7 @@ BEHAVIOR_DELETE = "delete"
 
 _ID_LENGTH = 36
 _ID_HYPHENS = 4
-_HEX = frozenset("0123456789abcdefABCDEF")
+_ID_CHARS = "0123456789abcdefABCDEF-"
 
 
 def id_problem(session_id: str, lookup: str = "failed session lookup") -> Refusal | None:
@@ -29,11 +29,8 @@ def id_problem(session_id: str, lookup: str = "failed session lookup") -> Refusa
         problem = f'UUID should have maximum of {_ID_HYPHENS} "-"; got {hyphens}'
     elif hyphens % 2:
         problem = "Input (without hyphens) must be even length"
-    else:
-        for char in session_id:
-            if char != "-" and char not in _HEX:
-                problem = f"Invalid UUID: encoding/hex: invalid byte: U+{ord(char):04X} '{char}'"
-                break
+    elif rest := session_id.lstrip(_ID_CHARS):
+        problem = f"Invalid UUID: encoding/hex: invalid byte: U+{ord(rest[0]):04X} '{rest[0]}'"
     return Refusal(f"{lookup}: index error: {problem}") if problem else None
 
 

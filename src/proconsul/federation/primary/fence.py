@@ -18,7 +18,7 @@ lazy from proconsul.server.context import ServerContext
 def open_handover(context: ServerContext) -> Handover | None:
     """Returns the handover in progress. A later epoch ends it, whichever datacenter won."""
     epoch = context.membership.refresh().roles.latest.epoch
-    handover = context.store.metadata.get(HANDOVER).value
+    handover = context.store.metadata.find(HANDOVER)
     is_open = handover and not handover.error and handover.epoch > epoch
     return handover if is_open and context.config.identity.is_primary else None
 

@@ -43,10 +43,7 @@ def token_id(rows: AclQueries, given: str, field: str) -> str:
 
     def is_taken(row_id: str) -> bool:
         # No token's accessor may be the secret of another one.
-        return (
-            rows.token_by_accessor(row_id).value is not None
-            or rows.token_by_secret(row_id).value is not None
-        )
+        return rows.find_by_accessor(row_id) is not None or rows.find_by_secret(row_id) is not None
 
     if not given:
         return new_id(is_taken)
@@ -73,16 +70,16 @@ def identified[Named: (ACLPolicy, ACLRole)](
         raise RequestError(
             f"Invalid {title}: invalid Name. Only alphanumeric characters, '-' and '_' are allowed"
         )
-    is_name_taken = rows.by_name(table, row.name).value is not None
+    is_name_taken = rows.find_by_name(table, row.name) is not None
     if not row.id:
         if is_name_taken:
             raise RequestError(
                 f"Invalid {title}: A {title} with Name {go_quote(row.name)} already exists"
             )
-        return replace(row, id=new_id(lambda new: rows.by_id(table, new).value is not None))
+        return replace(row, id=new_id(lambda new: rows.find(table, new) is not None))
     if not is_uuid(row.id):
         raise RequestError(f"{title} ID invalid UUID")
-    existing = rows.by_id(table, row.id).value
+    existing = rows.find(table, row.id)
     if existing is None:
         raise RequestError(f"cannot find {noun} {row.id}")
     if existing.name != row.name and is_name_taken:
@@ -135,7 +132,7 @@ def _exists[Named: (ACLPolicy, ACLRole)](
 ) -> bool:
     try:
         # Only `by_id` reports an invalid ID, but it is too slow for a thousand links.
-        return (rows.stored(table, row_id) or rows.by_id(table, row_id).value) is not None
+        return (rows.stored(table, row_id) or rows.find(table, row_id)) is not None
     except StateError as error:
         raise RequestError(
             f"Error looking up {table.noun} for id {go_quote(row_id)}: {error}"

@@ -114,7 +114,7 @@ class Logins:
         """Returns an auth method that can issue tokens here and now."""
         here = self._context.datacenter
         primary = self._system.primary_datacenter
-        if (method := self._rows.by_name(AUTH_METHODS, name).value) is None:
+        if (method := self._rows.find_by_name(AUTH_METHODS, name)) is None:
             # Consul searches errors for phrases such as "No cluster leader", so only real names are quoted.
             shown = f" {go_quote(name)}" if t.AUTH_METHOD_NAME.fullmatch(name) else ""
             raise AclNotFoundError(f"auth method{shown} not found in {here}")
@@ -271,7 +271,7 @@ class Logins:
         ]
 
     async def logout(self, request: r.ACLLogoutRequest, _call: Call) -> bool:
-        token = self._rows.token_by_secret(request.token).value
+        token = self._rows.find_by_secret(request.token)
         if self._context.is_branch and token and not token.local:  # the primary lacks this secret
             by_accessor = r.ACLBranchLogoutRequest(accessor_id=token.accessor_id)
             return await self._system.call_primary(methods.ACL_BRANCH_LOGOUT, by_accessor)

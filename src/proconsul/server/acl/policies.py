@@ -83,7 +83,7 @@ class Policies:
         call.authorizer.require("acl:write")
         await store_if_linked(self._system, [t.ACLLink(request.policy.id)])
         policy = identified(self._rows, POLICIES, request.policy)
-        stored = self._rows.by_id(POLICIES, policy.id).value
+        stored = self._rows.find(POLICIES, policy.id)
         if name := builtin.NAMES.get(policy.id):
             if policy.datacenters is not None:
                 raise RequestError(
@@ -106,15 +106,15 @@ class Policies:
         command = r.ACLPolicyBatchSetRequest([policy])
         await self._context.settled(MessageType.ACL_POLICY_SET, command)
         identified(self._rows, POLICIES, request.policy)  # It may have been deleted meanwhile.
-        require_unchanged(self._rows.by_id(POLICIES, policy.id).value, request.cas)
+        require_unchanged(self._rows.find(POLICIES, policy.id), request.cas)
         await self._system.write(MessageType.ACL_POLICY_SET, command, "policy", policy.id)
-        return self._rows.by_id(POLICIES, policy.id).value or policy
+        return self._rows.find(POLICIES, policy.id) or policy
 
     async def delete(self, request: r.ACLPolicyDeleteRequest, call: Call) -> str:
         call.authorizer.require("acl:write")
         if name := builtin.NAMES.get(uuid_key(request.policy_id)):
             raise RequestError(f"Delete operation not permitted on the {name} policy")
-        policy = self._rows.by_id(POLICIES, request.policy_id).value
+        policy = self._rows.find(POLICIES, request.policy_id)
         if policy is None:
             return ""
         command = r.ACLPolicyBatchDeleteRequest([policy.id])

@@ -95,13 +95,13 @@ class RoleEndpoints:
         command = r.ACLRoleBatchSetRequest([role])
         await self._context.settled(MessageType.ACL_ROLE_SET, command)
         identified(self._rows, ROLES, request.role)  # It may have been deleted meanwhile.
-        require_unchanged(self._rows.by_id(ROLES, role.id).value, request.cas)
+        require_unchanged(self._rows.find(ROLES, role.id), request.cas)
         await self._system.write(MessageType.ACL_ROLE_SET, command, "role", role.id)
-        return self._rows.by_id(ROLES, role.id).value or role
+        return self._rows.find(ROLES, role.id) or role
 
     async def delete(self, request: r.ACLRoleDeleteRequest, call: Call) -> str:
         call.authorizer.require("acl:write")
-        role = self._rows.by_id(ROLES, request.role_id).value
+        role = self._rows.find(ROLES, request.role_id)
         if role is None:
             return ""
         command = r.ACLRoleBatchDeleteRequest([role.id])

@@ -55,7 +55,7 @@ class StoreSource:
             return True, ACLToken(
                 accessor_id=SERVER_TOKEN, secret_id=secret, type=TYPE_MANAGEMENT, local=True
             )
-        token = self._store.acl.token_by_secret(secret).value
+        token = self._store.acl.find_by_secret(secret)
         if token is not None and self._is_revoked(token):
             return True, None
         if not self._has_tokens or (self._stall and self._stall.is_behind):

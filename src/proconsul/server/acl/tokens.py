@@ -4,6 +4,7 @@ Everybody who knows a token's secret may read the token. Other reads need `acl:r
 `acl:write`.
 """
 
+from collections.abc import Callable
 from copy import replace
 from functools import partial
 
@@ -59,7 +60,7 @@ class Tokens:
         if system.is_primary or not self._context.stall.stops_writes:
             return request
         is_ours = request.datacenter in ("", self._context.datacenter)
-        row = self._rows.token_by_secret(request.token_id).value
+        row = self._rows.find_by_secret(request.token_id)
         is_copy = request.token_id_type == t.ID_SECRET and not (row and row.local)
         return system.moved(request) if is_ours and is_copy else request
 
@@ -73,7 +74,7 @@ class Tokens:
             if token is not None and request.branch:
                 token = copy_for_operator(self._context, token, request.branch)
             if token is not None and by_accessor:
-                token = _visible(token, call)
+                token = _visibility(call)(token)
             redacted = token is not None and token.secret_id == t.REDACTED
             if token is not None and token.is_expired(self._context.unix_ns()):
                 token = None
@@ -114,10 +115,12 @@ class Tokens:
     async def list(self, request: r.ACLTokenListRequest, call: Call) -> r.ACLTokenListResponse:
         call.authorizer.require("acl:read")
 
+        visible_part = _visibility(call)
+
         def shown(now_ns: int, token: t.ACLToken) -> t.ACLTokenListStub | None:
             if request.service_name and not is_of_service(token, request.service_name):
                 return None
-            visible = None if token.is_expired(now_ns) else _visible(token, call)
+            visible = None if token.is_expired(now_ns) else visible_part(token)
             return t.stub_of(visible, t.ACLTokenListStub) if visible else None
 
         def query() -> Steps[QueryResult[r.ACLTokenListResponse]]:
@@ -157,7 +160,7 @@ class Tokens:
                 redacted=bool(tokens) and not authorizer.acl_write(),
                 removed=bool(asked) and not authorizer.acl_read(),
             ),
-            lambda token: _visible(token, call),
+            _visibility(call),
         )
 
     # -- writes ----------------------------------------------------------------------------
@@ -199,7 +202,7 @@ class Tokens:
     async def clone(self, request: r.ACLTokenSetRequest, call: Call) -> t.ACLToken:
         call.authorizer.require("acl:write")
         given = request.acl_token
-        token = self._rows.token_by_accessor(given.accessor_id).value
+        token = self._rows.find_by_accessor(given.accessor_id)
         if token is None or token.is_expired(self._context.unix_ns()):
             raise AclNotFoundError
         if not self._system.is_primary and not token.local:
@@ -228,7 +231,7 @@ class Tokens:
             raise RequestError("Accessor ID is missing or an invalid UUID")
         if accessor == t.TOKEN_ANONYMOUS_ID:
             raise RequestError("Delete operation not permitted on the anonymous token")
-        token = self._rows.token_by_accessor(accessor).value
+        token = self._rows.find_by_accessor(accessor)
         if token is not None and request.token == token.secret_id:
             raise RequestError("Deletion of the request's authorization token is not permitted")
         if not self._system.is_primary and (token is None or not token.local):
@@ -275,7 +278,7 @@ class Tokens:
 
     def _require_unchanged(self, token: t.ACLToken, cas: int | UnsetType) -> None:
         if cas is not UNSET:
-            require_unchanged(self._rows.token_by_accessor(token.accessor_id).value, cas)
+            require_unchanged(self._rows.find_by_accessor(token.accessor_id), cas)
 
     async def issue(self, token: t.ACLToken, auth_method: str) -> t.ACLToken:
         """Creates the token of a login. The caller has checked that this datacenter may write it."""
@@ -290,7 +293,7 @@ class Tokens:
             [token], allow_missing_links=is_login, prohibit_unprivileged=is_login
         )
         await self._system.write(MessageType.ACL_TOKEN_SET, command, "token", token.secret_id)
-        stored = self._rows.token_by_accessor(token.accessor_id).value
+        stored = self._rows.find_by_accessor(token.accessor_id)
         if stored is None:
             raise RequestError("Failed to retrieve the token after insertion")
         return stored
@@ -347,7 +350,7 @@ class Tokens:
             raise RequestError("AccessorID is not a valid UUID")
         if token.secret_id in ROOTS:
             raise PermissionDeniedError("Cannot modify root ACL")
-        existing = self._rows.token_by_accessor(accessor).value
+        existing = self._rows.find_by_accessor(accessor)
         if existing is None or existing.is_expired(self._context.unix_ns()):
             raise RequestError(f"Cannot find token {go_quote(accessor)}")
         if token.secret_id not in ("", existing.secret_id):
@@ -397,13 +400,13 @@ class Tokens:
         return token.hashed()
 
 
-def _visible(token: t.ACLToken, call: Call) -> t.ACLToken | None:
-    """What a caller may see of it: nothing, all but the secret, all."""
+def _visibility(call: Call) -> Callable[[t.ACLToken], t.ACLToken | None]:
+    """Returns a function for what a caller may see of a token: nothing, all but the secret, or all."""
     if not call.authorizer.acl_read():
-        return None
+        return lambda _: None
     if not call.authorizer.acl_write():
-        return replace(token, secret_id=t.REDACTED)
-    return token
+        return lambda token: replace(token, secret_id=t.REDACTED)
+    return lambda token: token
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:

@@ -32,7 +32,7 @@ class StoredMembership:
         store = self._context.store
         metadata = store.metadata
         since, self._store_version = self._store_version, store.version
-        last_write = metadata.last_write(), metadata.version().watch.generation
+        last_write = metadata.last_write(), store.generation
         if last_write == self._last_write:
             return {}
         self._last_write = last_write

@@ -97,12 +97,12 @@ def row_of(store: Store, key: RowKey) -> Any:
     kind, name = key
     with suppress(ProconsulError):  # The ID is malformed.
         if kind in _BY_ID:
-            return store.acl.by_id(_BY_ID[kind], name).value
+            return store.acl.find(_BY_ID[kind], name)
         if kind == c.TOKEN:
-            return store.acl.token_by_accessor(name).value
+            return store.acl.find_by_accessor(name)
         if kind == _BY_SECRET:
-            return store.acl.token_by_secret(name).value
+            return store.acl.find_by_secret(name)
         if kind == c.AUTH_METHOD:
-            return store.acl.by_name(AUTH_METHODS, name).value
+            return store.acl.find_by_name(AUTH_METHODS, name)
         return store.config_entries.find(kind, name)
     return None
