@@ -4,6 +4,7 @@ See docs/design/envoy.md.
 """
 
 from collections.abc import Callable, Hashable, Iterable
+from itertools import chain
 from typing import NamedTuple, cast
 
 from msgspec.structs import replace
@@ -30,6 +31,7 @@ from proconsul.domain.mesh.intentions.types import Intention, Ranked
 from proconsul.domain.mesh.requests import IntentionMatchEntry, IntentionQueryExact
 from proconsul.state import config_entries, intention_index, intention_migration
 from proconsul.state.errors import StateError
+from proconsul.state.intention_converter import SourceConverter
 from proconsul.state.keys import require_uuid, uuid_key
 from proconsul.state.table import INTENTIONS, METADATA
 from proconsul.state.tables import (
@@ -45,6 +47,7 @@ from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
 _INDEXES = (INTENTIONS.index, INTENTION_ENTRIES)
+_INTENTIONS_PER_STEP = 16
 
 
 def apply(tx: Transaction, body: bytes) -> None:
@@ -138,12 +141,22 @@ class Stored(NamedTuple):
 class IntentionQueries:
     """Reads of intentions. They include those for other called sites, which `GroupNames` can resolve."""
 
-    __slots__ = ("_ranked", "_ranked_parts", "_ranked_version", "_tables", "_watches")
+    __slots__ = (
+        "_converter",
+        "_empty",
+        "_ranked",
+        "_ranked_parts",
+        "_ranked_version",
+        "_tables",
+        "_watches",
+    )
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables = tables
         self._watches = watches
-        self._ranked = Ranked()
+        self._converter = SourceConverter()
+        self._empty = Ranked()
+        self._ranked = self._empty
         self._ranked_parts: set[Ranked] = set()
         """The results of `to` of which `_ranked` consists. A change of a destination replaces its object."""
         self._ranked_version = (-1, 0)
@@ -181,26 +194,31 @@ class IntentionQueries:
         is_source = side == ixn.MATCH_SOURCE
 
         def destinations() -> Iterable[str]:
+            if not is_source:
+                return dict.fromkeys(names)
             by_source = self._tables().intention_sources
-            called = (to for name in names for to, _ in by_source.get(name, ()))
-            return dict.fromkeys(called if is_source else names)
+            return dict.fromkeys([to for name in names for to, _ in by_source.get(name, ())])
 
         yield from self._prepare(destinations())
-        rows = (row for name in destinations() for row in self.to(name).matching(side, entry))
+        called = destinations()
+        parts = [rows for name in called if (rows := self.to(name).matching(side, entry))]
+        rows = parts[0] if len(parts) == 1 else sorted(chain.from_iterable(parts), key=ixn.rank)
         keys = [(INTENTIONS_FROM, name) for name in names if is_source]
         if not (is_source and only_verdicts):
-            keys += ((INTENTIONS_TO, name) for name in destinations())
-        return self._result(sorted(rows, key=ixn.rank), (*keys, (METADATA.index, ixn.FORMAT_KEY)))
+            keys += [(INTENTIONS_TO, name) for name in called]
+        return self._result(rows, (*keys, (METADATA.index, ixn.FORMAT_KEY)))
 
     def to(self, destination: str) -> Ranked:
         """Returns the intentions for all spellings of a name in lower case, without those for `*`."""
         t = self._tables()
-        key = (destination, self.is_migrated)
+        key = (destination, t.intentions_migrated)
         if (ranked := t.ranked_intentions.get(key)) is None:
-            stored = self.stored_to(destination)
-            ranked = Ranked(stored.intentions(), is_migrated=self.is_migrated)
-            if stored.rows or any(entry.sources for entry in stored.entries):
-                t.ranked_intentions[key] = ranked
+            rows, entries = self.stored_to(destination)
+            sources = self._converter.intentions_of(entries[0]) if entries else []
+            if not (rows or sources):
+                return self._empty
+            ranked = Ranked(merged(rows, sources), is_migrated=t.intentions_migrated)
+            t.ranked_intentions[key] = ranked
         return ranked
 
     def stored_to(self, destination: str) -> Stored:
@@ -211,11 +229,15 @@ class IntentionQueries:
 
     def _prepare(self, destinations: Iterable[str]) -> Steps[None]:
         """Converts entries in steps, so that a consistent result can then be collected in one."""
-        ready = self._tables().ranked_intentions
-        is_migrated = self.is_migrated
+        t = self._tables()
+        is_migrated = t.intentions_migrated
+        ready = t.ranked_intentions
+        converted = 0
         for name in [name for name in destinations if (name, is_migrated) not in ready]:
-            self.to(name)
-            yield
+            converted += len(self.to(name).all) or 1
+            if converted >= _INTENTIONS_PER_STEP:
+                converted = 0
+                yield
 
     def named_datacenters(self) -> Iterable[str]:
         """Returns the datacenters that intentions name on either side."""

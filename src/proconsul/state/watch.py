@@ -327,10 +327,16 @@ class Watch:
 
     def merged(self, *others: Watch) -> Watch:
         """A watch that fires when any of these would."""
-        watches = (self, *others)
-        both = Watch(self._registry, tuple(key for watch in watches for key in watch._keys))  # noqa: SLF001 - own class
-        both._version = min(watch._version for watch in watches)  # noqa: SLF001 - the same
-        both.generation = min(watch.generation for watch in watches)
+        keys = list(self._keys)
+        version = self._version
+        generation = self.generation
+        for other in others:
+            keys += other._keys  # noqa: SLF001 - own class
+            version = min(version, other._version)  # noqa: SLF001 - the same
+            generation = min(generation, other.generation)
+        both = Watch(self._registry, tuple(keys))
+        both._version = version
+        both.generation = generation
         return both
 
 

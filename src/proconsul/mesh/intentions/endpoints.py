@@ -4,9 +4,9 @@ A secondary that copies intentions sends writes to the primary.
 """
 
 import uuid
-from copy import replace
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter, require
 from proconsul.compat.releases import THIS_BUILD, Release
@@ -279,6 +279,8 @@ class Intentions:
             watches = [of_people]
             count = 0
             for entry in entries:
+                if matches:
+                    yield
                 if count > MATCHES_MAX:
                     raise RequestError(
                         f"the names match more than {MATCHES_MAX} intentions: ask for fewer at once"
@@ -302,7 +304,6 @@ class Intentions:
                     matching = [row for row in matching if not row.source_peer]
                 matches.append(matching or None)
                 count += len(matches[-1] or ())
-                yield
             rows = (row for rows in matches for row in rows or ())
             _, providers, of_providers = yield from providers_for(store, rows, call.authorizer)
             response = ixn.IndexedIntentionMatches(
@@ -310,7 +311,7 @@ class Intentions:
                 jwt_providers=providers or UNSET,
                 personal_identities=people or UNSET,
             )
-            if (roles := store.metadata.get(ROLES).value) and (roles.removals or roles.confined):
+            if (roles := store.metadata.find(ROLES)) and (roles.removals or roles.confined):
                 index = max(index, store.metadata.row(ROLES.key()).modify_index)
                 removed = tuple(sorted(roles.removed - {self._context.datacenter}))
                 response = replace(response, removed_datacenters=removed)

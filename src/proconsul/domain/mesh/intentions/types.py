@@ -9,12 +9,12 @@ import hashlib
 import string
 from collections import defaultdict
 from collections.abc import Iterable
-from copy import replace
 from functools import cached_property
 from itertools import chain
 from typing import Annotated
 
 from msgspec import UNSET, Raw, UnsetType, field, structs
+from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -446,7 +446,7 @@ class Ranked:
     @cached_property
     def _places(self) -> dict[tuple[str, str, str], list[int]]:
         """Positions in `all` by side, namespace and name. A plain list of all intentions needs none."""
-        places = defaultdict[tuple[str, str, str], list[int]](list)
+        places: defaultdict[tuple[str, str, str], list[int]] = defaultdict(list)
         for place, row in enumerate(self.all):
             places[MATCH_DESTINATION, row.destination_namespace, row.destination_name].append(place)
             if not row.source_peer:
@@ -459,6 +459,8 @@ class Ranked:
 
     def matching(self, side: str, entry: IntentionMatchEntry) -> list[Intention]:
         """Returns the intentions that match a name as source or destination."""
+        if not self.all:
+            return []
         wanted = {(WILDCARD, WILDCARD)}
         namespace = entry.namespace or DEFAULT_NAMESPACE  # Consul's agents leave it to the servers
         if namespace != WILDCARD:
