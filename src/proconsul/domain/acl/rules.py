@@ -59,9 +59,12 @@ class Resource(Enum):
     DIAL = ("dial", "DialRule", "Name")
     """The identities under which a person may call. Consul ignores these rules."""
 
-    @property
-    def key(self) -> str:
-        return self.value[0]
+    __hash__ = (
+        object.__hash__
+    )  # That of `Enum` is a Python function, and members are keys of dicts.
+
+    def __init__(self, key: str, _go_type: str, _go_field: str) -> None:
+        self.key = key
 
 
 _SCOPED = frozenset({Resource.KEY, Resource.NODE, Resource.SERVICE})

@@ -91,7 +91,7 @@ def _repeated_key(block: Items) -> str:
 
 def _by_field(root: Items) -> defaultdict[str, Items]:
     """Groups the items by field, so that long policies need not be searched for every field."""
-    found = defaultdict[str, list[Item]](list)
+    found: defaultdict[str, list[Item]] = defaultdict(list)
     for item in root.items:
         if item.keys:
             found[item.keys[0].value.casefold()].append(item)
@@ -138,6 +138,8 @@ def _rules(
     fields: Mapping[str, Items], key: str, resource: Resource, unknown: list[str]
 ) -> tuple[Rule, ...]:
     """Returns the rules under `key`, and adds the unknown keys within them to `unknown`."""
+    if key not in fields:
+        return ()
     path = f"root.{key}"
     nested, values = _matching(fields[key], key)
     rules = _numbered(nested, path, resource, unknown)
