@@ -1,6 +1,6 @@
 """Transactions (`agent/structs/txn.go`). Each operation has exactly one of its fields set."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from msgspec import Raw
 
@@ -16,13 +16,6 @@ _KV_VERBS = _KV_WRITES | {
     "get", "get-or-empty", "get-tree", "check-session", "check-index", "check-not-exists",
 }  # fmt: skip
 _CATALOG_VERBS = frozenset({"get", "set", "cas", "delete", "delete-cas"})
-_VERBS_OF_PARTS = (
-    ("KV", _KV_VERBS),
-    ("Node", _CATALOG_VERBS),
-    ("Service", _CATALOG_VERBS),
-    ("Check", _CATALOG_VERBS),
-    ("Session", frozenset({"delete"})),
-)
 
 
 class TxnKVOp(GoStruct, frozen=True, gc=False):
@@ -61,6 +54,15 @@ class TxnOp(GoStruct, frozen=True, gc=False):
     session: TxnSessionOp | None = None
 
 
+_VERBS_OF_PARTS: dict[type, tuple[str, Collection[str]]] = {
+    TxnKVOp: ("KV", _KV_VERBS),
+    TxnNodeOp: ("Node", _CATALOG_VERBS),
+    TxnServiceOp: ("Service", _CATALOG_VERBS),
+    TxnCheckOp: ("Check", _CATALOG_VERBS),
+    TxnSessionOp: ("Session", frozenset({"delete"})),
+}
+
+
 def writes(op: TxnOp) -> bool:
     """Returns True if the operation changes anything, so that it needs a Raft entry.
 
@@ -80,8 +82,9 @@ def verb_problems(op: TxnOp) -> Iterator[str]:
     parts = op.kv, op.node, op.service, op.check, op.session
     if not any(parts) and is_nil(op.intention):
         yield "no operation specified"
-    for part, (name, verbs) in zip(parts, _VERBS_OF_PARTS, strict=True):
-        if part and part.verb not in verbs:
+    for part in filter(None, parts):
+        name, verbs = _VERBS_OF_PARTS[type(part)]
+        if part.verb not in verbs:
             yield f'unknown {name} verb "{part.verb}"'
 
 

@@ -5,7 +5,7 @@ Writes to the catalog get the same checks and defaults as registrations.
 
 from collections.abc import Iterable
 from contextlib import nullcontext
-from itertools import accumulate, islice
+from itertools import accumulate
 
 from msgspec.structs import replace
 
@@ -235,21 +235,23 @@ def _steps(op: TxnOp) -> list[TxnOp]:
     A `set` follows the `cas` of a node or check. If the index matches, state machines ignore a failure of
     that write. The `set` then fails the transaction, and otherwise changes nothing.
     """
-    if op.kv and op.kv.verb == kv.KV_GET_OR_EMPTY:
-        return [TxnOp(kv=replace(op.kv, verb=kv.KV_GET_TREE))]
-    if op.kv is None and op.node and op.node.verb == "cas":
+    if op.kv is not None:
+        is_replaced = op.kv.verb == kv.KV_GET_OR_EMPTY
+        return [TxnOp(kv=replace(op.kv, verb=kv.KV_GET_TREE)) if is_replaced else op]
+    if op.node and op.node.verb == "cas":
         return [op, TxnOp(node=replace(op.node, verb="set"))]
-    if not any((op.kv, op.node, op.service)) and op.check and op.check.verb == "cas":
+    if not (op.node or op.service) and op.check and op.check.verb == "cas":
         return [op, TxnOp(check=replace(op.check, verb="set"))]
     return [op]
 
 
 def _for_caller(results: Results, ops: Iterable[TxnOp]) -> Results:
     """Returns the results of the requested operations, given those of their `_steps`."""
-    remaining = iter(results)
+    at = 0
     reduced: Results = []
     for op in filter(_has_result, ops):
-        result, *_ = islice(remaining, len(_steps(op)))
+        result = results[at]
+        at += len(_steps(op))
         if op.kv and op.kv.verb == kv.KV_GET_OR_EMPTY:
             assert isinstance(result, TreeResult)
             key = op.kv.dir_ent.key
