@@ -2,6 +2,7 @@
 
 import socket
 from copy import replace
+from functools import partial
 
 from proconsul.settings.telemetry import Telemetry
 from proconsul.telemetry.metric_names import MetricNames
@@ -50,7 +51,7 @@ def metric_names(telemetry: Telemetry) -> MetricNames:
     return MetricNames(
         prefix=telemetry.metrics_prefix,
         host=socket.gethostname() if is_exported and not telemetry.disable_hostname else "",
-        allows=lambda name: _allows(telemetry, name),
+        allows=partial(_allows, telemetry),
     )
 
 

@@ -41,9 +41,9 @@ class MetricNames(Struct, frozen=True):
             start += f"{self.host}."
         names = [start + own]
         if own.startswith(_ALIASED):
-            names += (
+            names += [
                 start + new + own[len(old) :]
                 for old, new in _ALIASES.items()
                 if own.startswith(old)
-            )
+            ]
         return list(filter(self.allows, names))

@@ -7,6 +7,7 @@ import platform
 import socket
 import time
 from collections.abc import AsyncIterator
+from itertools import chain
 from typing import Any
 
 from proconsul import BUILD_DATE, CONSUL_VERSION, VERSION
@@ -95,8 +96,15 @@ async def metrics(api: HttpApi, req: ApiRequest) -> Response:
 
 def _summary(api: HttpApi, req: ApiRequest) -> Response:
     summary = api.agent.metrics.summary()
-    lists = {name: Rows(summary[name]) for name in ("Gauges", "Counters", "Samples")}
+    lists = {
+        name: Rows(summary[name], size=_metric_size) for name in ("Gauges", "Counters", "Samples")
+    }
     return api.json(req, summary | lists)
+
+
+def _metric_size(row: dict[str, Any]) -> int:
+    labels = row["Labels"]
+    return len(row["Name"]) + (sum(map(len, chain(labels, labels.values()))) if labels else 0)
 
 
 async def metrics_stream(api: HttpApi, req: ApiRequest) -> Response:

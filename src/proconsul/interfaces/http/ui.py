@@ -4,8 +4,9 @@ Any server may answer these requests while there is no leader.
 """
 
 import random
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from msgspec import Struct, field
@@ -184,7 +185,7 @@ class ServiceSummary(Struct):
     tags: set[str] = field(default_factory=set)
     nodes: list[str] = field(default_factory=list)
     sources: dict[str, None] = field(default_factory=dict)
-    states: Counter[str] = field(default_factory=Counter)
+    states: defaultdict[str, int] = field(default_factory=partial(defaultdict, int))
     addresses: dict[str, None] = field(default_factory=dict)
 
     def add(self, instance: CheckServiceNode) -> None:
@@ -196,7 +197,8 @@ class ServiceSummary(Struct):
         self.nodes.append(instance.node.node)
         if source := (service.meta or {}).get(EXTERNAL_SOURCE):
             self.sources[source] = None
-        self.states.update(check.status for check in instance.checks or ())
+        for check in instance.checks or ():
+            self.states[check.status] += 1
 
     def view(self, name: str, peer: str = "") -> dict[str, Any]:
         view: dict[str, Any] = {"Kind": self.kind} if self.kind else {}
