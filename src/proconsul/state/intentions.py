@@ -215,7 +215,8 @@ class IntentionQueries:
         if (ranked := t.ranked_intentions.get(key)) is None:
             rows, entries = self.stored_to(destination)
             sources = self._converter.intentions_of(entries[0]) if entries else []
-            if not (rows or sources):
+            # Callers can ask for any number of missing names, but every query asks for `*`.
+            if not (rows or sources or destination == ixn.WILDCARD):
                 return self._empty
             ranked = Ranked(merged(rows, sources), is_migrated=t.intentions_migrated)
             t.ranked_intentions[key] = ranked
