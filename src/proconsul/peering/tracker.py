@@ -5,11 +5,11 @@ Times are nanoseconds since 1970, and 0 means never. Strings from a peer are mad
 
 import time
 from collections.abc import Collection
+from copy import replace
 from dataclasses import dataclass, field
 from enum import StrEnum
 
 from msgspec import Raw
-from msgspec.structs import replace
 
 from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.errors import DomainError

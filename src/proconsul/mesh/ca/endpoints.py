@@ -5,9 +5,8 @@ This module checks permissions. The CA itself is in `authority`, and leaf certif
 
 import hmac
 import logging
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.acl.filtering import require
 from proconsul.acl.resolver import TokenResolver

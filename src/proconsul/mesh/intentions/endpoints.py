@@ -4,9 +4,9 @@ A secondary that copies intentions sends writes to the primary.
 """
 
 import uuid
+from copy import replace
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter, require
 from proconsul.compat.releases import THIS_BUILD, Release

@@ -9,12 +9,12 @@ import hashlib
 import string
 from collections import defaultdict
 from collections.abc import Iterable
+from copy import replace
 from functools import cached_property
 from itertools import chain
 from typing import Annotated
 
 from msgspec import UNSET, Raw, UnsetType, field, structs
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
