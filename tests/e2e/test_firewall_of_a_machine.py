@@ -126,6 +126,10 @@ def test_only_known_users_call_whatever_other_software_does(machines: list[Machi
         machine.types(f"nft {change}")
         until_seen(machine, "grep -c Restored watcher.log", str(count))
         assert who_calls(machine, "127.0.0.1:20000") == ALLOWED
+    mapped = machine.types("cat /proc/$watcher/maps")
+    assert [name for name in ("libc.", "_ssl", "_hashlib", "msgspec") if name in mapped] == [
+        "libc."
+    ]
     machine.tries("kill -KILL $watcher; wait $watcher")
     assert who_calls(machine, "127.0.0.1:20000") == ALLOWED
 

@@ -14,11 +14,14 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 
-from proconsul.config import sockaddr
-from proconsul.host import unit_access
 from proconsul.host.privileges import as_user
 from proconsul.host.progress import Progress
-from proconsul.host.texts import (
+from proconsul.runtime import regular_file
+from proconsul.util.command_errors import CommandError, os_reason
+from proconsul.util.defaults import BACKUP_DIRECTORY, MANAGEMENT_TOKEN_FILE
+lazy from proconsul.config import sockaddr
+lazy from proconsul.host import unit_access
+lazy from proconsul.host.texts import (
     CONFIG_DIRECTORY,
     DATA_DIRECTORY,
     ENVOY_GROUP,
@@ -28,10 +31,7 @@ from proconsul.host.texts import (
     SSH_USER,
     USER,
 )
-from proconsul.runtime import regular_file
-from proconsul.util.address import Address, host_port
-from proconsul.util.command_errors import CommandError, os_reason
-from proconsul.util.defaults import BACKUP_DIRECTORY, MANAGEMENT_TOKEN_FILE
+lazy from proconsul.util.address import Address, host_port
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
 PACKAGED_UNIT_DIRECTORY = Path("/usr/lib/systemd/system")

@@ -31,11 +31,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 from itertools import islice, takewhile
-from typing import IO
 lazy import resource
 lazy import tempfile
 lazy from ctypes import string_at
 lazy from pathlib import Path
+lazy from typing import IO
 
 from proconsul.util.command_errors import CommandError
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from proconsul.cli.command import JSON_FLAG, command, err, out_result
+from proconsul.cli.command import JSON_FLAG, command, out_result
 from proconsul.cli.machine.support import machine_errors
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.host import system as host
@@ -41,7 +41,7 @@ def restore(parsed: Parsed) -> None:
         raise UsageError("This command takes no arguments")
     with machine_errors("Error installing the rules of the firewall"):
         if parsed["watch"]:
-            watcher.watch(err)
+            watcher.watch()
         folder = checked_folder(None)
         _install_all(folder)
         allowed = {row.id: callers.read(folder, row.id) for row in definition.read_all(folder)}

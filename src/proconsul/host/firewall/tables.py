@@ -6,17 +6,16 @@ afterwards. So a table can be checked and restored without any configuration.
 The functions raise `CommandError` or `OSError` if nft is missing, or the kernel refuses it.
 """
 
+import json
 from contextlib import suppress
 from pathlib import Path
 
-import msgspec
-
 from proconsul.host import system as host
-from proconsul.host.firewall import old_chains
-from proconsul.host.firewall.rules import FirewallTable
 from proconsul.runtime import atomic_file
 from proconsul.util import closed_upstreams
 from proconsul.util.command_errors import CommandError, os_reason
+lazy from proconsul.host.firewall import old_chains
+lazy from proconsul.host.firewall.rules import FirewallTable
 
 PREFIX = "proconsul_"
 SERVICES = f"{PREFIX}services"
@@ -30,10 +29,13 @@ OLD_CHAINS = {SERVICES: "PROCONSUL_UPSTREAMS", AGENT: "PROCONSUL_AGENT", PEOPLE:
 LOADS_MAX = 6
 
 
-class TableRecord(msgspec.Struct, frozen=True):
-    script: str
-    listing: str
-    """It is empty if the script only deletes the table."""
+class TableRecord:
+    """It is no struct, because msgspec would add 2 MiB to the resident watcher."""
+
+    def __init__(self, script: str, listing: str) -> None:
+        self.script = script
+        self.listing = listing
+        """It is empty if the script only deletes the table."""
 
 
 def state_directory() -> Path:
@@ -142,7 +144,7 @@ def _load(name: str, script: str, expected: str = "") -> str:
 
 
 def _save(name: str, record: TableRecord) -> None:
-    atomic_file.replace(state_directory() / name, msgspec.json.encode(record).decode())
+    atomic_file.replace(state_directory() / name, json.dumps(vars(record)))
     _tell_agent(name, is_missing=False, is_loaded=bool(record.listing))
 
 
@@ -165,6 +167,8 @@ def _listing(name: str) -> str:
 
 
 def _record(name: str) -> TableRecord | None:
-    with suppress(FileNotFoundError, msgspec.DecodeError):
-        return msgspec.json.decode((state_directory() / name).read_bytes(), type=TableRecord)
+    with suppress(FileNotFoundError, ValueError):
+        match json.loads((state_directory() / name).read_bytes()):
+            case {"script": str(script), "listing": str(listing)}:
+                return TableRecord(script, listing)
     return None

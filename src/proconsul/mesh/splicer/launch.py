@@ -21,17 +21,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from proconsul.mesh.splicer_plan import PLAN_SOCKET
+from proconsul.runtime import helper_process
 
 START_TIMEOUT_S = 60.0
 PARENT_BYTES_MAX = 47
 """The path of a Unix socket has at most 107 bytes."""
 _PREFIX = "proconsul-splicer-"
-_UNUSED_MODULES = ("ssl", "bz2", "lzma", "zlib", "compression")
-"""`asyncio` and `shutil` import these only if they exist, and `None` in `sys.modules` hides a module."""
-_PROGRAM = (
-    f"import sys; sys.path.append(sys.argv[1]); sys.modules.update(dict.fromkeys({_UNUSED_MODULES}));"
-    " from proconsul.mesh.splicer.main import main; main(sys.argv[2])"
-)
 
 
 class SplicerProcess(NamedTuple):
@@ -52,7 +47,7 @@ def spawn_splicer() -> SplicerProcess:
         with its_end:
             pid = os.posix_spawn(
                 sys.executable,
-                [sys.executable, "-ISB", "-c", _PROGRAM, str(Path(__file__).parents[3]), directory],
+                helper_process.command_line("proconsul.mesh.splicer.main", directory),
                 {
                     name: os.environ[name]
                     for name in ("LD_LIBRARY_PATH", "TZ")
