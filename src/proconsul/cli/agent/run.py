@@ -9,16 +9,28 @@ from proconsul import CONSUL_VERSION, VERSION
 from proconsul.cli.command import command, err, out
 from proconsul.config.agent_flags import agent_flags
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
-from proconsul.config.load import load_config
 from proconsul.runtime import systemd
-from proconsul.runtime.lean_modules import without_annotations
-from proconsul.settings.agent import AgentConfig
+from proconsul.runtime.lean_modules import import_without, lean_imports
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.errors import ConfigError
 lazy from proconsul.app.agent import run as run_agent
 lazy from proconsul.cli.agent.address_wait import load_with_addresses
+lazy from proconsul.config.load import load_config
 lazy from proconsul.config.node_id import resolve_node_id
 lazy from proconsul.host.own_files import find_fallback
+lazy from proconsul.settings.agent import AgentConfig
+
+_LEAN_PACKAGES = (
+    "proconsul",
+    "asyncio",
+    "cryptography",
+    "envoy",
+    "google",
+    "h2",
+    "hpack",
+    "hyperframe",
+    "xds",
+)
 
 
 @command(*agent_flags())
@@ -29,7 +41,8 @@ def run(parsed: Parsed) -> int:
     $ proconsul agent -dev
     $ proconsul agent -config-dir /etc/consul.d
     """
-    with without_annotations("proconsul", "cryptography", "h2"):
+    import_without("shutil", "bz2", "lzma", "compression.zstd")  # It would map their libraries.
+    with lean_imports(*_LEAN_PACKAGES):
         return _run(parsed)
 
 
