@@ -11,7 +11,7 @@ leave small holes, which cannot be returned to the operating system.
 import os
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cached_property
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
@@ -76,7 +76,8 @@ class _Loader(SourceFileLoader):
         for value in list(vars(module).values()):
             is_own_class = isinstance(value, type) and value.__module__ == self.name
             if is_own_class and vars(value).get("__doc__"):
-                value.__doc__ = None
+                with suppress(TypeError):  # The types of an extension can be immutable.
+                    value.__doc__ = None
             for member in list(vars(value).values()) if is_own_class else [value]:
                 function = _function_of(member)
                 if isinstance(function, FunctionType) and function.__module__ == self.name:

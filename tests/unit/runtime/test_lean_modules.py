@@ -109,3 +109,9 @@ def test_a_hidden_module_is_missing_only_during_the_import(tmp_path: Path) -> No
     import_without("shop.importer", "shopping")
     assert sys.modules["shop.importer"].shopping is None
     assert import_module("shopping.rows").double(2) == 4
+
+
+def test_an_immutable_type_keeps_its_docstring(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delitem(sys.modules, "collections")
+    with lean_imports("collections"):
+        assert import_module("collections").deque.__doc__
