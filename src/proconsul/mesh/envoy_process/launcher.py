@@ -3,6 +3,7 @@
 import hashlib
 import json
 import os
+import re
 import secrets
 from collections.abc import Callable, Mapping, Sequence
 from copy import replace
@@ -58,7 +59,8 @@ _MESH = "mesh-gateway"
 _TUNNELS_SINCE = (1, 40)
 """The first release of Envoy with all settings that tunnels use."""
 _WORKER_OPTIONS = ("--concurrency", "--cpuset-threads")
-_BRANCHES_TIMEOUT_S = 3.0
+WORKERS_VARIABLE = "PROCONSUL_ENVOY_WORKERS"
+_BRANCHES_TIMEOUT_S = 1.0
 """An agent without servers holds the request, and Envoy must not wait for that."""
 
 
@@ -127,9 +129,8 @@ class EnvoyLauncher:
         drain_s = INGRESS_DRAIN_S if service.kind in (_API, _INGRESS) else DRAIN_S
         document = self._render(bootstrap, service)
         has_workers = any(argument.startswith(_WORKER_OPTIONS) for argument in arguments)
-        if not has_workers and _is_in_branch(self._client, service):
-            # Each idle worker costs a small machine CPU time, and one carries more than its link.
-            arguments = ["--concurrency", "1", *arguments]
+        if not has_workers and (workers := _default_workers(self._client, service)):
+            arguments = ["--concurrency", workers, *arguments]
         exec_envoy(binary, document.encode(), with_quick_drain(arguments, drain_s))
 
     def _with_splicer(self, bootstrap: Bootstrap) -> Bootstrap:
@@ -300,6 +301,21 @@ def _with_short_paths(bootstrap: Bootstrap) -> Bootstrap:
         agent_socket = portable.shorten_socket_path(bootstrap.agent.socket_path)
     agent = replace(bootstrap.agent, socket_path=agent_socket)
     return replace(bootstrap, admin_socket=admin_socket, agent=agent)
+
+
+def _default_workers(client: Client, service: AgentService) -> str:
+    """Returns the number of workers, or "" for Envoy's default. Raises `CommandError`.
+
+    The variable is for systemd's units, whose command lines belong to `setup`.
+    """
+    if workers := os.environ.get(WORKERS_VARIABLE, "").strip():
+        if not re.fullmatch("[1-9][0-9]{0,2}", workers):
+            raise CommandError(
+                f"{WORKERS_VARIABLE} must be a number from 1 to 999, not {workers!r}"
+            )
+        return workers
+    # Each idle worker costs a small machine CPU time, and one carries more than its link.
+    return "1" if _is_in_branch(client, service) else ""
 
 
 def _is_in_branch(client: Client, service: AgentService) -> bool:

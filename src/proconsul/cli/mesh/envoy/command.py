@@ -36,8 +36,9 @@ GATEWAY_KINDS = {
 HELP = """
   Writes the bootstrap configuration of an Envoy that is a sidecar or a gateway,
   and then runs Envoy in place of this command, with the options after "--"
-  passed on to it. In a branch, the default of --concurrency is 1. The token
-  needs service:write for the service that the proxy represents.
+  passed on to it. The default of --concurrency is PROCONSUL_ENVOY_WORKERS, or
+  else 1 in a branch. The token needs service:write for the service that the
+  proxy represents.
 
   Runs the sidecar of the service "web". Every Envoy on a machine needs an
   admin port of its own:

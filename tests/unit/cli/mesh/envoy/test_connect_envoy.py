@@ -408,6 +408,33 @@ def test_only_in_a_known_branch_envoy_defaults_to_one_worker(
     assert calls == [[*expected.split(), "--drain-time-s", "1", "--drain-strategy", "immediate"]]
 
 
+@pytest.mark.parametrize(
+    ("variable", "given", "expected"),
+    [("4", "", "4"), (" 4\r", "", "4"), ("", "", "1"), ("4", "--concurrency 2", "2")],
+)
+def test_a_variable_gives_a_branchs_envoy_more_workers(
+    agent: Agent, monkeypatch: pytest.MonkeyPatch, variable: str, given: str, expected: str
+) -> None:
+    agent.datacenter = "shop"
+    agent.branches = 200, '["shop"]'
+    calls = []
+    monkeypatch.setattr(launcher, "exec_envoy", lambda _binary, _json, extra: calls.append(extra))
+    monkeypatch.setenv("PROCONSUL_ENVOY_WORKERS", variable)
+    argv = ["-http-addr", agent.address, "-proxy-id=gw-1", "-envoy-binary=/bin/true"]
+    assert run([*argv, "--", *given.split()]) == 0
+    assert [extra[:2] for extra in calls] == [["--concurrency", expected]]
+
+
+@pytest.mark.parametrize("variable", ["0", "four", "4 --mode validate"])
+def test_a_number_of_workers_that_is_none_is_refused(
+    agent: Agent, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], variable: str
+) -> None:
+    monkeypatch.setattr(launcher, "exec_envoy", lambda *_: pytest.fail("Envoy has started"))
+    monkeypatch.setenv("PROCONSUL_ENVOY_WORKERS", variable)
+    assert run(["-http-addr", agent.address, "-proxy-id=gw-1", "-envoy-binary=/bin/true"]) == 1
+    assert "PROCONSUL_ENVOY_WORKERS must be a number" in capsys.readouterr().err
+
+
 def test_watchdogs_are_slow_and_statistics_keep_their_timer(
     agent: Agent, capsys: pytest.CaptureFixture[str]
 ) -> None:
