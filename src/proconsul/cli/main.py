@@ -5,12 +5,14 @@ program's name (`proconsul`, or `consul` through a link) changes only the first 
 """
 
 import atexit
+import errno
 import gc
 import io
 import os
 import signal
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib import import_module
 
 from proconsul.cli.command import Command, err, out
@@ -289,9 +291,15 @@ def _exit_status(args: list[str]) -> int:
         return _dispatch(args)
     except KeyboardInterrupt:
         return 130
-    except BrokenPipeError:
-        # The reader has closed the pipe (as in `| head`), so no further output is possible.
-        sys.stderr.close()
+    except OSError as error:
+        if error.errno not in (errno.EPIPE, errno.ENOSPC):
+            raise
+        with suppress(OSError):
+            if error.errno == errno.ENOSPC:  # A reader such as `head` closes its pipe on purpose.
+                err(f"Error writing {error.filename or 'the output'}: {error.strerror}")
+        for stream in (sys.stdout, sys.stderr):
+            with suppress(OSError):  # The interpreter would repeat the write, and exit with 120.
+                stream.close()
         return 1
 
 
