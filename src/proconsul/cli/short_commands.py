@@ -8,7 +8,8 @@ import os
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from importlib import import_module
+
+lazy from proconsul.runtime.lean_modules import import_without
 
 _NAMES = (
     "acl policy ", "acl role ", "acl token ", "catalog ", "config delete ", "config list ", "config read ",
@@ -51,10 +52,5 @@ def load_http_client() -> None:
     Our client imports `ssl` itself if a connection needs TLS. But `HTTPSConnection` stays undefined, so no
     short command may use `urllib.request` or a library that builds on `http.client`. A test checks that.
     """
-    if sys.get_lazy_imports() != "all" or sys.modules.keys() & {"ssl", "http.client"}:
-        return
-    sys.modules["ssl"] = None  # type: ignore[assignment]  # the documented way to make an import fail
-    try:
-        import_module("http.client")
-    finally:
-        del sys.modules["ssl"]
+    if sys.get_lazy_imports() == "all":
+        import_without("http.client", "ssl")

@@ -59,9 +59,8 @@ class Resource(Enum):
     DIAL = ("dial", "DialRule", "Name")
     """The identities under which a person may call. Consul ignores these rules."""
 
-    __hash__ = (
-        object.__hash__
-    )  # That of `Enum` is a Python function, and members are keys of dicts.
+    # That of `Enum` is a Python function, and members are keys of dicts.
+    __hash__ = object.__hash__
 
     def __init__(self, key: str, _go_type: str, _go_field: str) -> None:
         self.key = key

@@ -89,7 +89,8 @@ def decode_struct[T](value: Any, type_: type[T], where: str = "") -> T:
         return type_()
     if not isinstance(value, dict):
         raise type_mismatch(value, where, f"structs.{_go_struct_name(type_)}")
-    fields = _fields(type_)  # type: ignore[arg-type]  # mypy does not know that classes are hashable
+    struct: type = type_  # mypy does not know that `type[T]` is hashable
+    fields = _fields(struct)
     kwargs: dict[str, Any] = {}
     for key, item in value.items():
         field = fields.get(key.lower())
@@ -101,7 +102,7 @@ def decode_struct[T](value: Any, type_: type[T], where: str = "") -> T:
         if kind is field.plain_type and (kind is not int or 0 <= item < 1 << _INT_BITS):
             kwargs[field.name] = item
         elif item is not None:
-            kwargs[field.name] = field.convert(item, _field_path(type_, where, field.go_name))
+            kwargs[field.name] = field.convert(item, _field_path(struct, where, field.go_name))
     if type_ is NodeService and (connect := kwargs.get("connect")) and connect.sidecar_service:
         sidecar = decode_struct(connect.sidecar_service, ServiceBody)
         kwargs["connect"] = ServiceConnect(connect.native, sidecar.as_stored())
