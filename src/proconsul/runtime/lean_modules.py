@@ -56,8 +56,9 @@ class _Finder:
             return None
         # `PathFinder` would keep a listing of each directory, 1 MiB in all.
         if path and (source := _source_file(path[0], name.rpartition(".")[2])):
-            return spec_from_file_location(name, source, loader=_Loader(name, source))
-        spec = PathFinder.find_spec(name, path, target)
+            spec = spec_from_file_location(name, source)
+        else:
+            spec = PathFinder.find_spec(name, path, target)
         if spec is not None and isinstance(spec.loader, SourceFileLoader):
             spec.loader = _Loader(name, spec.loader.path)
         return spec

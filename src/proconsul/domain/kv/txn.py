@@ -79,6 +79,7 @@ def verb_problems(op: TxnOp) -> Iterator[str]:
 
     Such an operation must not reach the log. Consul 2.0.4 takes it for one of a later release, and stops.
     """
+    parts: tuple[TxnKVOp | TxnNodeOp | TxnServiceOp | TxnCheckOp | TxnSessionOp | None, ...]
     parts = op.kv, op.node, op.service, op.check, op.session
     if not any(parts) and is_nil(op.intention):
         yield "no operation specified"

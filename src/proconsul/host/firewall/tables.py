@@ -171,4 +171,6 @@ def _record(name: str) -> TableRecord | None:
         match json.loads((state_directory() / name).read_bytes()):
             case {"script": str(script), "listing": str(listing)}:
                 return TableRecord(script, listing)
+            case _:
+                pass
     return None
