@@ -83,7 +83,9 @@ def verb_problems(op: TxnOp) -> Iterator[str]:
     parts = op.kv, op.node, op.service, op.check, op.session
     if not any(parts) and is_nil(op.intention):
         yield "no operation specified"
-    for part in filter(None, parts):
+    for part in parts:
+        if part is None:
+            continue
         name, verbs = _VERBS_OF_PARTS[type(part)]
         if part.verb not in verbs:
             yield f'unknown {name} verb "{part.verb}"'
