@@ -90,6 +90,7 @@ def test_no_function_runs_more_often_beside_more_rows(federation: Federation) ->
     federation.sleep(15)  # The history begins to follow the services.
     few = calls_for_writes(s1, "row") | calls_for_writes(s1, "b")
     write(s1, *(f"many{number}" for number in range(ROWS)))
+    federation.sleep(60)  # Slow polls still have to read the changes of those writes.
     many = calls_for_writes(s1, "c") & calls_for_writes(s1, "d")
     grown = (name for name in many if many[name] >= max(2 * few[name], few[name] + ROWS))
     assert {name: many[name] for name in grown if GAUGES not in name} == {}
