@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from proconsul.diagnostics.sites.history.keeper import LOOK_S, HistoryKeeper
+from proconsul.diagnostics.sites.history.reading import FRESH_S
 from proconsul.domain.diagnosis.history import HistoryCopyRequest
 from proconsul.enrolment import client
 from proconsul.rpc import methods
@@ -152,14 +153,17 @@ def test_a_crash_of_the_hub_keeps_the_outage_that_it_has_shown_as_a_sentence(
     federation.sleep(30)
     s1.stop("gateway")
     federation.sleep(100)
-    (shown,) = entries(s1, "dc1", "gateway-refused")
+    while seconds(shown := entries(s1, "dc1", "gateway-refused")[0]) % LOOK_S < 2:
+        federation.sleep(1)  # The reader must come between two looks.
+    assert len(entries(s1, "dc1", "gateway-refused")) == 1
     assert shown["Reason"].startswith("nothing listens at the gateway ")
     s1.power_off()
-    federation.sleep(20)
+    federation.sleep(FRESH_S)  # A more recent record would count as ongoing, whatever it has lost.
     s1.power_on()
     federation.until(s1.is_ready)
     kept = entries(s1, "dc1", "gateway-refused")[0]
-    assert seconds(kept) >= seconds(shown) - LOOK_S >= 60
+    assert kept["End"] == "unknown"
+    assert seconds(kept) >= seconds(shown) >= 60
 
 
 @pytest.mark.ci

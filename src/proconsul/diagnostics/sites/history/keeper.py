@@ -99,6 +99,10 @@ class HistoryKeeper:
                     await self.store_changes()
                     raise
 
+    def record_until(self, now_s: int) -> None:
+        """Adds the time since the last look to the record, so that it is saved before it is shown."""
+        self._recording.prolong(self._context.datacenter, now_s, self._clock())
+
     async def keep_changes(self) -> None:
         """Stores and announces this server's changes until it is cancelled, and then stores the last ones."""
         queue = self._context.changes

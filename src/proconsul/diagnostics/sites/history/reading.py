@@ -52,6 +52,8 @@ async def read_history(
     if request.site and request.site not in names:
         raise NoPathToDatacenterError
     now_s = keeper.copies.now_s()
+    if not request.kind:
+        keeper.record_until(now_s)
     period = _requested_period(parts, store.settled.values(), request, now_s)
     requested = [request.site] if request.site else sorted(names)
     sites = []

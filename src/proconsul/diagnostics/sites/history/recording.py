@@ -46,8 +46,7 @@ class Recording:
         power at 02:00:00 is found silent at 02:00:25. Its observed period ends with its last packet, so the
         25 s are unknown. A pause of this server, or a step of its clock, ends all periods in the same way.
         """
-        elapsed_s = monotonic_s - self._looked_at
-        if elapsed_s > PAUSE_S_MAX or abs(now_s - self._looked_s - elapsed_s) > CLOCK_STEP_S_MAX:
+        if not self._last_look_holds(now_s, monotonic_s):
             self.current = {}
         self._looked_s = now_s
         self._looked_at = monotonic_s
@@ -61,6 +60,28 @@ class Recording:
             if look.heard_s is not None and not before.observed:
                 began.append(name)
         return began
+
+    def prolong(self, here: str, now_s: int, monotonic_s: float) -> None:
+        """Records that the last look has held until now, which is what a reader is shown.
+
+        Another site that reports is left out, because its record must not go beyond its last packet.
+        """
+        if not self._last_look_holds(now_s, monotonic_s):
+            return
+        for name, part in self.current.items():
+            if name == here or not part.observed:
+                observed = ((began_s, max(until_s, now_s)) for began_s, until_s in part.observed)
+                episodes = (replace(row, until_s=max(row.until_s, now_s)) for row in part.episodes)
+                self.current[name] = replace(
+                    part, observed=tuple(observed), episodes=tuple(episodes)
+                )
+                self._store.extend(self.current[name])
+
+    def _last_look_holds(self, now_s: int, monotonic_s: float) -> bool:
+        """Returns False after a pause of this server, or a step of its clock."""
+        elapsed_s = monotonic_s - self._looked_at
+        drift_s = abs(now_s - self._looked_s - elapsed_s)
+        return elapsed_s <= PAUSE_S_MAX and drift_s <= CLOCK_STEP_S_MAX
 
     def _advance(self, before: SiteHistory, look: Look, now_s: int) -> SiteHistory:
         """Returns the site's current part after a look, and adds the episodes that have ended to the store.

@@ -230,6 +230,24 @@ async def test_a_crash_keeps_what_a_reader_has_got_but_readers_cause_few_writes(
         assert restarted.read("shop").episodes == (down("till", 100, kept_s),)
 
 
+@pytest.mark.parametrize(
+    ("now_s", "monotonic_s", "until_s"),
+    [(104, 104, 104), (99, 104, 100), (120, 104, 100), (140, 140, 100)],
+)
+async def test_a_recent_look_is_prolonged_except_for_the_other_sites_that_report(
+    now_s: int, monotonic_s: int, until_s: int
+) -> None:
+    store = HistoryStore(None)
+    recording = Recording(store)
+    reporting = Look([down("till")], heard_s=100)
+    for at_s in 95, 100:
+        recording.record({"hub": reporting, "shop": reporting, "ship": Look([SILENT])}, at_s, at_s)
+    recording.prolong("hub", now_s, monotonic_s)
+    assert store.read("hub").observed == ((95, until_s),)
+    ends = {name: store.read(name).episodes[0].until_s for name in ("hub", "shop", "ship")}
+    assert ends == {"hub": until_s, "shop": 100, "ship": until_s}
+
+
 async def test_a_site_whose_file_cannot_be_written_is_unknown_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
