@@ -100,10 +100,28 @@ async def backend_remarks(
     return [Remark(UNMATCHED, text, is_warning=True) for text in texts]
 
 
+def peer_remarks(
+    context: ServerContext, authorizer: Authorizer, changed: Mapping[EntryKey, c.ConfigEntry | None]
+) -> Iterator[Remark]:
+    """Warns of exports to unknown peers. Other entries may name a peer of any datacenter."""
+    for entry in changed.values():
+        if isinstance(entry, c.ExportedServicesConfigEntry) and authorizer.peering_read():
+            peers = {to.peer for row in entry.services or () for to in row.consumers or ()}
+            for peer in sorted(peers - {""}):
+                if context.store.peerings.get(peer).value is None:
+                    text = (
+                        f"{context.datacenter} has no peer {go_quote(peer)}, so its exports apply"
+                        " only to one that is added later."
+                    )
+                    yield Remark(UNMATCHED, text, is_warning=True)
+
+
 def _backends(entry: c.ConfigEntry | None) -> set[str]:
     """Returns the services of our own cluster to which an entry sends calls."""
     if isinstance(entry, RouteEntry):
         return backends_of(entry)
+    if isinstance(entry, c.TerminatingGatewayConfigEntry | c.ExportedServicesConfigEntry):
+        return {service.name for service in entry.services or ()} - {WILDCARD}
     if isinstance(entry, c.ServiceResolverConfigEntry) and entry.redirect and entry.redirect.peer:
         return set()
     return entry.related_services() if entry else set()

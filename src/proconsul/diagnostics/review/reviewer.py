@@ -14,6 +14,7 @@ from proconsul.diagnostics.review.names import (
     backend_remarks,
     names_in_entry,
     names_in_intention,
+    peer_remarks,
     review_names,
 )
 from proconsul.diagnostics.review.protocols import protocol_remarks
@@ -72,6 +73,7 @@ async def review(context: ServerContext, request: ReviewRequest, authorizer: Aut
         *trial.remarks,
         *of_names.remarks,
         *await backend_remarks(context, client, authorizer, trial.changed),
+        *peer_remarks(context, authorizer, trial.changed),
         *trial.remarks_on_sites(),
         *trial.remarks_on_devices(),
         *await run_steps(

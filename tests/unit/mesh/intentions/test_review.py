@@ -11,9 +11,12 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import PolicyRules, Resource, Rule
 from proconsul.domain.catalog.types import NodeService, RegisterRequest
 from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.peering import types as p
 from proconsul.domain.review import types as r
 from proconsul.interfaces.http.review import decode_review
 from proconsul.rpc import methods
+from tests.support.blocking import run_blocking
 from tests.support.http_requests import make, send_request
 from tests.unit.cli.cli_support import fake_agent
 from tests.unit.mesh.intentions.test_called_sites import IN_EU, WEB, group, primary
@@ -163,6 +166,11 @@ def registered(server: Server, service: str) -> Server:
 
 ALL_HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
 TO_CART = {"Kind": "service-resolver", "Name": "shop", "Redirect": {"Service": "cart"}}
+EXPORTS = {
+    "Kind": "exported-services",
+    "Name": "default",
+    "Services": [{"Name": "cart", "Consumers": [{"Peer": "acme"}]}],
+}
 
 
 @pytest.mark.parametrize(
@@ -172,6 +180,8 @@ TO_CART = {"Kind": "service-resolver", "Name": "shop", "Redirect": {"Service": "
         {"Kind": "service-splitter", "Splits": [{"Weight": 100, "Service": "cart"}]},
         {"Kind": "tcp-route", "Services": [{"Name": "cart"}]},
         {"Kind": "http-route", "Rules": [{"Services": [{"Name": "cart"}]}]},
+        {"Kind": "terminating-gateway", "Services": [{"Name": "cart"}]},
+        EXPORTS,
         TO_CART,
     ],
 )
@@ -195,6 +205,19 @@ def test_a_backend_is_not_looked_up_in_a_peer_or_without_permission() -> None:
     token = Authorizer(PolicyRules(operator="write"), default_allow=False)
     tcp = {"Kind": "tcp-route", "Name": "shop", "Services": [{"Name": "cart"}]}
     assert texts(review(reviewer(), {"Entry": tcp}, token=token), r.UNMATCHED) == []
+
+
+def test_an_export_to_an_unknown_peer_is_a_warning_for_a_reader_of_peerings() -> None:
+    def is_warned(token: Authorizer | None = None) -> bool:
+        remarks = review(server, {"Entry": EXPORTS}, token=token).remarks
+        return any('has no peer "acme"' in row.text and row.is_warning for row in remarks)
+
+    server = reviewer()
+    assert is_warned()
+    assert not is_warned(Authorizer(PolicyRules(mesh="write"), default_allow=False))
+    peering = p.Peering("11111111-1111-1111-1111-111111111111", "acme")
+    run_blocking(server.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(peering)))
+    assert not is_warned()
 
 
 def test_a_review_returns_the_refusals_of_the_write() -> None:
