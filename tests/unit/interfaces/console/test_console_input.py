@@ -22,7 +22,7 @@ def test_durations_are_spelled_as_on_the_command_line(evaluate: Evaluate) -> Non
     """
     valid = {"": None, "Never": None, "unlimited": None, " 30d ": "720h", "1h30m": "1h30m"}
     valid["2027-01-05"] = "3600s"
-    invalid = ["soon", "8", "-1h", "2027-01-04", "2027-02-30", "never"]
+    invalid = ["soon", "8", "-1h", "2027-01-04", "2027-02-30", "never", "0", "0d", "0.0h0m"]
     cases = [(text, True) for text in valid] + [(text, False) for text in invalid]
     results = evaluate(ATTEMPT + script, cases)
     assert results[: len(valid)] == list(valid.values())
@@ -50,6 +50,29 @@ def test_a_last_day_of_an_auth_method_is_a_time_and_never_a_duration(evaluate: E
     }
     refusal = '"TTL" takes a duration such as 8h or 30d, or Never.'
     assert evaluate(ATTEMPT + script, list(cases)) == [refusal, *cases.values()]
+
+
+@pytest.mark.parametrize(
+    ("zone", "day", "end"),
+    [
+        ("Pacific/Kiritimati", "2027-01-31", "2027-01-31T10:00"),
+        ("Pacific/Pago_Pago", "2027-01-31", "2027-02-01T11:00"),
+        ("Asia/Kathmandu", "2027-12-31", "2027-12-31T18:15"),
+        ("Europe/Berlin", "2027-10-31", "2027-10-31T23:00"),
+        ("America/Santiago", "2023-09-02", "2023-09-03T04:00"),
+        ("America/Santiago", "2023-09-03", "2023-09-04T03:00"),  # It began at 01:00.
+    ],
+)
+def test_a_last_day_ends_at_local_midnight_and_is_shown_as_typed(
+    evaluate: Evaluate, zone: str, day: str, end: str
+) -> None:
+    script = """
+    import { endOfDayMs, lastDayOf } from "./lib/input.js";
+    process.env.TZ = input[0];
+    const end = new Date(endOfDayMs(input[1])).toISOString();
+    const result = [end.slice(0, 16), lastDayOf(end)];
+    """
+    assert evaluate(script, [zone, day]) == [end, day]
 
 
 def test_a_typed_entry_is_identified_in_any_spelling(evaluate: Evaluate) -> None:

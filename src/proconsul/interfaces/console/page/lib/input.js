@@ -2,7 +2,7 @@
 
 export const HIDDEN = "<hidden>";
 const SECRET_KEY = /^(secretid|service_?account_?jwt|oidc_?client_?secret)$/i;
-const GO_DURATION = /^(0|((\d+\.?\d*|\.\d+)(ns|us|µs|ms|s|m|h))+)$/;
+const GO_DURATION = /^((\d+\.?\d*|\.\d+)(ns|us|µs|ms|s|m|h))+$/;
 
 /**
  * Returns "" for the hint of a field, which says what the empty field means.
@@ -16,6 +16,7 @@ export function unlessHint(text, hint) {
 /**
  * Converts the spellings of the command line, such as `30d` or a last day, to a duration of Go.
  * Returns undefined for an empty field, and for "never" if the empty field means that.
+ * Zero is refused, since the API would take it for "never".
  * A last day needs `startsNow`, since a duration that starts again with each login or renewal would outlive it.
  * @param {string} text
  * @param {string} label
@@ -23,8 +24,8 @@ export function unlessHint(text, hint) {
 export function parseDuration(text, label, { mayBeEndless = true, startsNow = false, nowMs = Date.now() } = {}) {
   const typed = text.trim().toLowerCase();
   if (!typed || (mayBeEndless && ["never", "unlimited"].includes(typed))) return undefined;
-  if (GO_DURATION.test(typed)) return typed;
-  if (/^\d{1,5}d$/.test(typed)) return `${parseInt(typed) * 24}h`;
+  const duration = /^\d{1,5}d$/.test(typed) ? `${parseInt(typed) * 24}h` : typed;
+  if (GO_DURATION.test(duration) && /[1-9]/.test(duration)) return duration;
   const seconds = Math.round((endOfDayMs(typed) - nowMs) / 1000);
   if (startsNow && seconds > 0) return `${seconds}s`;
   const others = (startsNow ? ", or a future last day as YYYY-MM-DD" : "") + (mayBeEndless ? ", or Never" : "");
@@ -39,7 +40,8 @@ export function endOfDayMs(text) {
   const day = new Date(`${text}T00:00`);
   // Browsers turn 30 February into a day of March.
   const isDay = /^\d{4}-\d\d-\d\d$/.test(text) && day.getDate() === Number(text.slice(8));
-  return isDay ? day.setDate(day.getDate() + 1) : NaN;
+  // Where clocks change at midnight, the day may have begun at 01:00.
+  return isDay ? day.setHours(24, 0, 0, 0) : NaN;
 }
 
 /**
