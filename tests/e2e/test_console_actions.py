@@ -110,18 +110,22 @@ def buttons(console: Console, name: str) -> Locator:
 def test_an_intention_that_has_become_a_denial_is_not_deleted_unasked(
     console: Console, primary: Api
 ) -> None:
-    console.visit("intentions")
-    console.shows("The default policy decides all calls")
+    def actions() -> list[str]:
+        rows = primary.get("/v1/connect/intentions")
+        return [row["Action"] for row in rows if row["SourceName"] == "crawler"]
+
+    console.visit("intentions?q=crawler")  # Other tests leave intentions behind.
+    console.settles()
     path = "/v1/connect/intentions/exact?source=crawler&destination=search"
     primary.put(path, {"Action": "allow"})
     console.press("Delete")
     primary.put(path, {"Action": "deny"})
     console.submit("Delete")
     expect(console.page.locator("dialog ins")).to_contain_text(['"Action": "deny"'])
-    assert [row["Action"] for row in primary.get("/v1/connect/intentions")] == ["deny"]
+    assert actions() == ["deny"]
     console.submit("Delete anyway")
     console.shows("Deleted the intention")
-    assert primary.get("/v1/connect/intentions") == []
+    assert actions() == []
 
 
 @pytest.mark.nightly
@@ -422,6 +426,121 @@ def test_the_token_in_use_loses_access_only_on_request(
         console.discard()
     assert primary.get(f"/v1/acl/token/{token['AccessorID']}")["Policies"]
     assert primary.get(f"/v1/acl/role/{role['ID']}")["Policies"]
+
+
+@pytest.mark.nightly
+def test_the_token_in_use_gets_a_denial_only_on_request(
+    browser: Browser, world: World, primary: Api
+) -> None:
+    policy = create(primary, "policy", Name="no-acls", Rules='acl = "deny"')
+    create(primary, "policy", Name="harmless", Rules='operator = "read"')
+    create(primary, "role", Name="guests", Policies=[{"ID": policy["ID"]}])
+    role = create(primary, "role", Name="owners", Policies=[{"Name": "global-management"}])
+    token = create(primary, "token", Roles=[{"ID": role["ID"]}])
+    with tab(browser, world.url(world.servers("dc1")[0]), token["SecretID"]) as console:
+        for address, added in (
+            ("tokens?accessor=self", "no-acls"),
+            ("tokens?accessor=self", "guests"),
+            ("roles?q=owners", "no-acls"),
+        ):
+            console.visit(address)
+            console.press("Edit")
+            console.page.get_by_label(added, exact=True).check()
+            console.submit("Save")
+            console.shows("The policy no-acls has a denial")
+            console.discard()
+        console.press("Edit")
+        console.page.get_by_label("harmless").check()
+        console.submit("Save")
+        console.shows("Saved the role owners")
+
+
+@pytest.mark.nightly
+def test_the_next_login_of_the_user_is_put_at_risk_only_on_request(
+    browser: Browser, url: str, secondary: Api
+) -> None:
+    issuer = Issuer()
+    question = "The token that you are using is from admins, so your next login may fail"
+    create(secondary, "auth-method/admins", Type="jwt", Config=issuer.config())
+    grant = {"BindType": "policy", "BindName": "global-management"}
+    rule = create(secondary, "binding-rule", AuthMethod="admins", **grant)
+    login = {"AuthMethod": "admins", "BearerToken": issuer.sign()}
+    with tab(
+        browser, url, json.loads(secondary.post("/v1/acl/login", login))["SecretID"]
+    ) as console:
+        console.visit("auth-methods?name=admins")
+        method_button = console.page.locator(".card:has(.facts)").get_by_role("button", name="Edit")
+        rule_button = console.row("Every login").get_by_role("button", name="Edit")
+        for button, change in (
+            (method_button, {"Configuration": json.dumps(Issuer().config())}),
+            (method_button, {"Last day": "2099-01-31"}),
+            (rule_button, {"Selector": "nobody in list.groups"}),
+            (rule_button, {"With": "builtin/global-read-only"}),
+        ):
+            button.click()
+            console.submit("Save", **change)
+            console.shows(question)
+            console.discard()
+        console.row("Every login").get_by_role("button", name="Delete").click()
+        console.submit("Delete")
+        console.shows(question)
+        console.press("Cancel")
+        assert secondary.get(f"/v1/acl/binding-rule/{rule['ID']}") == rule
+        for button, outcome in (method_button, "auth method"), (rule_button, "binding rule"):
+            button.click()
+            console.submit("Save", Description="Our staff")
+            console.shows(f"Saved the {outcome}")
+        expect(console.row("Every login")).to_contain_text("Our staff")
+
+
+@pytest.mark.nightly
+def test_a_form_that_is_being_sent_takes_neither_input_nor_a_second_save(
+    console: Console, primary: Api
+) -> None:
+    page = console.page
+    held: list[Route] = []
+    page.route("**/v1/acl/token", lambda route: held.append(route))  # noqa: PLW0108 - Playwright marks its handlers
+    console.visit("tokens")
+    console.press("New token")
+    console.fill(Description="hurried")
+    with page.expect_request("**/v1/acl/token"):
+        page.get_by_role("button", name="Save").dblclick()
+    description = page.get_by_role("textbox", name="Description")
+    description.press_sequentially("lost\n")
+    page.get_by_label("global-management").click(force=True)
+    assert description.input_value() == "hurried"
+    assert not page.get_by_label("global-management").is_checked()
+    (request,) = held
+    request.continue_()
+    console.shows("The secret of hurried")
+    assert [row["Description"] for row in primary.get("/v1/acl/tokens")].count("hurried") == 1
+
+
+@pytest.mark.nightly
+def test_a_misspelt_condition_does_not_widen_an_intention(console: Console, primary: Api) -> None:
+    console.expected_400.add("internal/config/review")
+    primary.put("/v1/config", {"Kind": "service-defaults", "Name": "vault", "Protocol": "http"})
+    rules = [{"action": "allow", "http": {"path_prefix": "/public", "methods": ["GET"]}}]
+    console.visit("intentions")
+    console.press("New intention")
+    console.page.get_by_role("combobox", name="Action").select_option("By HTTP request")
+    console.submit("Save", Source="guest", Destination="vault", Permissions=json.dumps(rules))
+    assert "vault" not in str(primary.get("/v1/connect/intentions"))
+    console.shows('unknown field "path_prefix"')
+
+
+@pytest.mark.nightly
+def test_an_entry_of_one_datacenter_names_it(console: Console, secondary: Api) -> None:
+    secondary.put("/v1/config", {"Kind": "exported-services", "Name": "default"})
+    console.visit("config-entries?kind=exported-services")
+    expect(console.page.locator(".heading")).to_contain_text("only in dc2")
+    console.press("Edit")
+    services = [{"name": "*", "consumers": [{"peer": "amce"}]}]
+    console.submit(
+        "Save",
+        Entry=json.dumps({"kind": "exported-services", "name": "default", "services": services}),
+    )
+    console.shows('dc2 has no peer "amce"')
 
 
 @pytest.mark.nightly

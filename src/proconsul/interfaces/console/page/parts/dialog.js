@@ -173,6 +173,11 @@ function dialog(state) {
     markUnsaved(UNSAVED_NAME);
   }
 
+  /** Input during a save would look saved, and be lost when the dialog closes. @param {Event} event */
+  function refuseWhileBusy(event) {
+    if (state.isBusy) event.preventDefault();
+  }
+
   /** @param {Event} [event] */
   function leave(event) {
     event?.preventDefault();
@@ -189,7 +194,7 @@ function dialog(state) {
   // The browser closes the dialog at a second Escape in any case. The next drawing opens it again.
   return html`
     <dialog key=${state.number} aria-labelledby="dialog-title" oncancel=${leave} onclose=${redraw}>
-      <form onsubmit=${submit} oninput=${edit}>
+      <form onsubmit=${submit} oninput=${edit} onbeforeinput=${refuseWhileBusy} onclick=${refuseWhileBusy}>
         <h2 id="dialog-title">${form.title}</h2>
         ${form.content(state.typed)}
         ${state.error && notice("bad", prose(state.error))}

@@ -8,7 +8,7 @@ import { primary } from "../parts/permissions.js";
 import { agentFeed } from "../parts/reads.js";
 import { lostGrants } from "./grants.js";
 
-/** @import {ACLBindingRule, ACLLink, ACLRole, ACLToken} from "../../types/api.js" */
+/** @import {ACLBindingRule, ACLLink, ACLPolicy, ACLRole, ACLToken} from "../../types/api.js" */
 /** @import {Grants} from "../../types/page.js" */
 
 const TIMEOUT_MS = 5000;
@@ -107,16 +107,37 @@ async function isInUse(kind, id) {
 }
 
 /**
- * Asks first if the token of this tab, or one of its roles, loses something.
+ * Asks first if the token of this tab, or one of its roles, loses something or gets a denial.
  * @param {"token" | "role"} kind
  * @param {string} id
  * @param {Grants} before
  * @param {Parameters<typeof lostGrants>[1]} after
  */
 export async function checkOwnGrants(kind, id, before, after) {
+  if (!(await isInUse(kind, id))) return;
+  const holder = `${kind === "role" ? "a role of " : ""}the token that you are using`;
   const lost = someNames(lostGrants(before, after));
-  if (!lost || !(await isInUse(kind, id))) return;
-  askFirst(`This takes ${lost} off ${kind === "role" ? "a role of " : ""}the token that you are using. ${LOCKOUT}`);
+  if (lost) askFirst(`This takes ${lost} off ${holder}. ${LOCKOUT}`);
+  const denying = (await addedPolicies(before, after)).find(({ Rules = "" }) => /"deny"/i.test(Rules));
+  if (denying) askFirst(`The policy ${denying.Name} has a denial, which can take access off ${holder}. ${LOCKOUT}`);
+}
+
+/**
+ * Reads the policies that a change adds, directly or through a role.
+ * @param {Grants} before
+ * @param {Parameters<typeof lostGrants>[1]} after
+ * @returns {Promise<ACLPolicy[]>}
+ */
+async function addedPolicies(before, { Policies = [], Roles = [] }) {
+  const held = [...(before.Policies ?? []), ...(before.Roles ?? [])].map(({ ID }) => ID);
+  /** @param {"role" | "policy"} kind @param {{ID: string}[]} links */
+  async function readNew(kind, links) {
+    const added = links.filter(({ ID }) => !held.includes(ID));
+    const rows = await Promise.all(added.map(({ ID }) => send("GET", path`acl/${kind}/${ID}`, { stale: 1 })));
+    return rows.filter(Boolean);
+  }
+  const roles = await readNew("role", Roles);
+  return readNew("policy", [...Policies, ...roles.flatMap((role) => role.Policies ?? [])]);
 }
 
 /**
@@ -129,12 +150,12 @@ export async function checkOwnLink(kind, id) {
 }
 
 /**
- * Asks first if the token of this tab would be deleted with an auth method.
+ * Asks first if the token of this tab is from an auth method that is changed or deleted.
  * @param {string} method
  * @param {string} dc
  */
-export async function checkOwnLogin(method, dc) {
+export async function checkOwnLogin(method, dc, consequence = "this signs you out") {
   const { AuthMethod, Local } = await ownToken();
   if (AuthMethod !== method || dc !== (Local ? agentFeed().value?.Datacenter : primary())) return;
-  askFirst(`The token that you are using is from ${method}, so this signs you out. ${LOCKOUT}`);
+  askFirst(`The token that you are using is from ${method}, so ${consequence}. ${LOCKOUT}`);
 }

@@ -24,6 +24,7 @@ const LIFETIME = "Tokens expire after";
 const LAST_DAY = "Last day of logins and their tokens";
 const BIND_TYPES = ["service", "node", "role", "policy", "templated-policy"];
 const EVERY_LOGIN = "Every login";
+const NEXT_LOGIN = "your next login may fail, or get other permissions";
 
 export function authMethods() {
   const dc = chosenDatacenter();
@@ -182,6 +183,10 @@ function editMethod(method, dc) {
       const changed = { ...method, ...fields, Config, ...expiry, lastDay: undefined };
       const name = method.Name ?? fields.Name;
       const endpoint = path`acl/auth-method/${name}`;
+      const admitsTheSame =
+        JSON.stringify(Config) === JSON.stringify(method.Config) &&
+        [method.MaxExpirationTime, "never"].includes(expiry.MaxExpirationTime);
+      if (method.Name && !admitsTheSame) await checkOwnLogin(name, dc, NEXT_LOGIN);
       if (method.Name) await update(endpoint, method, changed, dc);
       else if (await send("GET", endpoint, { dc })) throw new Error(`${name} exists already. Choose another name.`);
       else await send("PUT", endpoint, { dc, cas: 0 }, changed);
@@ -195,12 +200,14 @@ function editMethod(method, dc) {
 function ruleList(all, dc) {
   if (!all.length) return note("Without a binding rule, nobody can log in.");
   const remove = (/** @type {ACLBindingRule} */ rule) =>
-    confirmDeletion("the binding rule", "Tokens of earlier logins keep their permissions.", ACL_WRITE, () =>
-      deleteUnchanged(path`acl/binding-rule/${rule.ID}`, rule, dc),
-    );
+    confirmDeletion("the binding rule", "Tokens of earlier logins keep their permissions.", ACL_WRITE, async () => {
+      await checkOwnLogin(rule.AuthMethod, dc, NEXT_LOGIN);
+      await deleteUnchanged(path`acl/binding-rule/${rule.ID}`, rule, dc);
+    });
   return table("Binding rules", all, [
     { name: "Grants", cell: (rule) => `${rule.BindType}: ${rule.BindName} ${rule.BindVars?.Name ?? ""}` },
     { name: "To", cell: (rule) => (rule.Selector ? html`<span class="mono">${rule.Selector}</span>` : EVERY_LOGIN) },
+    { name: "Description", kind: "wide", cell: (rule) => rule.Description },
     {
       name: "Actions",
       kind: "actions",
@@ -208,6 +215,11 @@ function ruleList(all, dc) {
         may("acl:write", "", dc) && [button("Edit", () => editRule(rule, dc)), button("Delete", () => remove(rule))],
     },
   ]);
+}
+
+/** Returns a text that is equal for rules that grant the same. @param {Partial<ACLBindingRule>} rule */
+function effectOf({ Selector = "", BindType, BindName, BindVars }) {
+  return JSON.stringify([Selector, BindType, BindName, BindVars?.Name]);
 }
 
 /**
@@ -229,6 +241,7 @@ function editRule(rule, dc) {
       await checkBinding(fields);
       const Selector = unlessHint(fields.Selector, EVERY_LOGIN);
       const changed = { ...rule, ...fields, Selector, BindVars: variable ? { Name: variable } : undefined };
+      if (rule.ID && effectOf(changed) !== effectOf(rule)) await checkOwnLogin(rule.AuthMethod ?? "", dc, NEXT_LOGIN);
       if (rule.ID) await update(path`acl/binding-rule/${rule.ID}`, rule, changed, dc);
       else await send("PUT", "acl/binding-rule", { dc }, changed);
       return "Saved the binding rule.";

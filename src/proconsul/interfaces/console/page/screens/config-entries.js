@@ -11,6 +11,7 @@ import { button, codeField, searchBox, searched, switcher } from "../parts/contr
 import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { card, heading, prose } from "../parts/layout.js";
 import { may, mayAny, primary, readsAll } from "../parts/permissions.js";
+import { agentFeed } from "../parts/reads.js";
 import { reviewed } from "../parts/review.js";
 import { answered, chosenRow, empty, loading, missing } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -75,8 +76,11 @@ export function configEntries() {
     kind === "service-intentions"
       ? "Intentions can exist without such entries. The screen Intentions lists all of them."
       : "The defaults apply.";
+  const summary = isLocal({ Kind: kind })
+    ? `Each datacenter has its own entry of this kind. This one applies only in ${agentFeed().value?.Datacenter}.`
+    : "Protocols, routes, failover and gateways of the mesh, in all datacenters.";
   return [
-    heading("Config entries", "Protocols, routes, failover and gateways of the mesh, in all datacenters.", create),
+    heading("Config entries", summary, create),
     switcher(
       "Kind",
       "kind",
