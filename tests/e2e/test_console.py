@@ -235,8 +235,9 @@ def test_an_intention_names_a_group_and_a_dotted_site_is_refused(
     console.shows("fitter may call dc:singapore/press")
     expect(console.row("fitter")).to_contain_text(re.compile(r"in the group far\s*singapore"))
     exact = "/v1/connect/intentions/exact?source=fitter&destination=group:far/press"
-    api.put(exact, {"Action": "allow", "Meta": {"ticket": "7"}})
+    api.put(exact, {"Action": "allow", "Meta": {"ticket": "7"}, "Description": "for now"})
     console.visit("intentions?source=fitter&destination=dc:singapore/press")
+    console.shows("for now")  # The edit of an older row would be interrupted by a question.
     console.row("fitter").get_by_role("button", name="Edit").click()
     console.submit("Save", Description="until May")
     expect(console.row("fitter")).to_contain_text("until May")
