@@ -89,7 +89,8 @@ class Conversation:
 
     def failure(self, host: str, port: int = 1) -> str:
         """Returns what she would read after a failed dial."""
-        return self._wait(self._greeter.explain_failure(self._visitor, SshTarget.parse(host, port)))
+        target = SshTarget.parse(host, port)
+        return self._wait(self._greeter.explain_failure(self._visitor, target)).message
 
     def browse(self, path: str) -> str:
         """Returns the HTTP response that her browser gets at localhost:8550."""

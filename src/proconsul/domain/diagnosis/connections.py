@@ -37,7 +37,7 @@ class ConnectionOutcome(StrEnum):
     """Envoy sends no acceptance, so a call that the called side denies has `NO_ANSWER`."""
 
     REFUSED = "refused"
-    """The entrance has not dialled."""
+    """The entrance has turned the request down, such as for its name or its port."""
     FAILED = "failed"
     """The entrance has reached no proxy of the target."""
     ANSWERED = "answered"

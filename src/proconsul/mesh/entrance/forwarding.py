@@ -20,7 +20,7 @@ from proconsul.mesh.entrance.context import EntranceContext
 from proconsul.mesh.entrance.recorder import RecordTicket
 from proconsul.mesh.entrance.relay import ChannelRelay
 from proconsul.mesh.entrance.ssh_library import ForwardChannel
-from proconsul.mesh.entrance.visit import Obstacle, SshTarget, Visitor
+from proconsul.mesh.entrance.visit import DeclinedCall, Obstacle, SshTarget, Visitor
 from proconsul.util.command_errors import CommandError
 from proconsul.util.errors import ProconsulError
 
@@ -131,7 +131,7 @@ class ForwardedConnection:
         except CommandError as error:
             # She does not get this error, which would tell her what exists.
             log.info("cannot call %s for %s: %s", self._target.host, self._visitor.person, error)
-            self.reason = Obstacle.UNREACHABLE.value
+            self.reason = Obstacle.UNREACHABLE.value  # She may leave before the cause is known.
             self._decline(await context.greeter.explain_failure(self._visitor, self._target))
             return
         self._outcome = ConnectionOutcome.NO_ANSWER
@@ -170,12 +170,13 @@ class ForwardedConnection:
             stalls.discard(self._visitor.person, stall)
 
     def _refuse(self, obstacle: Obstacle) -> None:
-        self._outcome = ConnectionOutcome.REFUSED
-        self.reason = obstacle.value
-        self._decline(wording.reason(obstacle, self._target))
+        self._decline(wording.declined(obstacle, self._target))
 
-    def _decline(self, words: str) -> None:
+    def _decline(self, call: DeclinedCall) -> None:
         """There is one code for all reasons, so that a missing name looks like a denied one."""
-        self._notify(words)
+        is_outage = call.obstacle.is_outage
+        self._outcome = ConnectionOutcome.FAILED if is_outage else ConnectionOutcome.REFUSED
+        self.reason = call.obstacle.value
+        self._notify(call.message)
         code = asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED
-        self.decision.set_exception(asyncssh.ChannelOpenError(code, words))
+        self.decision.set_exception(asyncssh.ChannelOpenError(code, call.message))

@@ -20,7 +20,7 @@ from proconsul.mesh.builtin_proxy.routes import CalledService, RouteLookup
 from proconsul.mesh.entrance import wording
 from proconsul.mesh.entrance.entrants import Entrants
 from proconsul.mesh.entrance.listing import format_list
-from proconsul.mesh.entrance.visit import Obstacle, SshTarget, Terminal, Visitor
+from proconsul.mesh.entrance.visit import DeclinedCall, Obstacle, SshTarget, Terminal, Visitor
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.command_errors import CommandError, error_prefix
@@ -118,19 +118,19 @@ class SshGreeter:
         store_newest(self._allowed_until, key, until, ALLOWED_MAX)
         return None
 
-    async def explain_failure(self, visitor: Visitor, target: SshTarget) -> str:
-        """Returns one line about a failed dial. A name that does not exist reads like a denied one."""
+    async def explain_failure(self, visitor: Visitor, target: SshTarget) -> DeclinedCall:
+        """Returns the cause of a failed dial. A name that does not exist reads like a denied one."""
         if target.callee is None:
-            return wording.reason(target.misnaming, target)
+            return wording.declined(target.misnaming, target)
         try:
             async with asyncio.timeout(VERDICT_S):
                 found = await self._reach(visitor, await self._tried_by(target.callee))
         except ApiError, TimeoutError:
-            return wording.reason(Obstacle.UNREACHABLE, target)
+            return wording.declined(Obstacle.UNREACHABLE, target)
         except CommandError:  # A config entry leads the name to where no call of hers can go.
-            return wording.reason(Obstacle.DENIED, target)
+            return wording.declined(Obstacle.DENIED_OR_MISSING, target)
         if not found.services:
-            return wording.reason(Obstacle.DENIED, target)
+            return wording.declined(Obstacle.DENIED_OR_MISSING, target)
         return wording.failure(found.services[0], target)
 
     async def _tried_by(self, callee: CalledService) -> list[str]:

@@ -55,8 +55,13 @@ class Obstacle(Enum):
     """The target is an IP address, `localhost`, or malformed."""
     UDP = "UDP"
     DENIED = "not allowed"
+    DENIED_OR_MISSING = "not allowed, or no such service"
+    """The dial has failed, and the target is not in the person's list."""
+    WRONG_PORT = "port not allowed"
+    DOWN = "down"
+    SITE_SILENT = "site does not respond"
     UNREACHABLE = "unreachable"
-    """The dial has failed. The target may not exist."""
+    """The dial has failed for another or an unknown reason."""
     SIGN_IN_NEEDED = "not signed in"
     TOO_MANY = "too many"
     """She has too many sessions or connections, or the entrance is full."""
@@ -69,6 +74,19 @@ class Obstacle(Enum):
     OUT_OF_TOUCH = "entrance out of touch"
     """The entrance does not know any more who may enter."""
     STOPPING = "entrance stopped"
+
+    @property
+    def is_outage(self) -> bool:
+        """True if the target could not be reached, and False if the request itself is refused."""
+        return self in (Obstacle.DOWN, Obstacle.SITE_SILENT, Obstacle.UNREACHABLE)
+
+
+class DeclinedCall(NamedTuple):
+    """Why a person gets no connection. The record and the person learn the same cause."""
+
+    obstacle: Obstacle
+    message: str
+    """One line for the person."""
 
 
 class Terminal(Protocol):

@@ -4,13 +4,14 @@ Text from others passes `plain_name` or `plain_text`, so it has neither terminal
 """
 
 import re
+from collections.abc import Iterable
 from datetime import UTC, datetime
 
 from proconsul.client import ApiError
 from proconsul.domain.acl.redirects import CALLBACK_ADDRESS, CALLBACK_PORT
 from proconsul.domain.acl.ssh_access import SshAccess
 from proconsul.domain.mesh.reach import Presence, ReachedService
-from proconsul.mesh.entrance.visit import Obstacle, SshTarget, Visitor
+from proconsul.mesh.entrance.visit import DeclinedCall, Obstacle, SshTarget, Visitor
 from proconsul.util.printable import plain_name, plain_text
 
 LOGIN = "login"
@@ -30,10 +31,15 @@ SIGN_IN_IN_FLIGHT = "You have signed in, but this site has not heard of it yet. 
 _ERROR_CHARS_MAX = 1000
 _FOR_PROGRAMS = re.compile(r"^(rpc error making call: |Permission denied: )+")
 _LATER = "Try again later, or tell an administrator."
+_NOT_LISTED = "{target} is not among the names that you may reach. Connect without -N to see them."
 _REASONS = {
     Obstacle.NOT_A_NAME: "{target} is not a name like SERVICE.SITE. Connect without -N to see yours.",
     Obstacle.UDP: "{target} speaks UDP, but SSH forwards only TCP.",
-    Obstacle.DENIED: "{target} is not among the names that you may reach. Connect without -N to see them.",
+    Obstacle.DENIED: _NOT_LISTED,
+    Obstacle.DENIED_OR_MISSING: _NOT_LISTED,
+    Obstacle.WRONG_PORT: "You may not reach the port {port} of {target}, but only: {ports}.",
+    Obstacle.DOWN: "You may reach {target}, but it is down. " + _LATER,
+    Obstacle.SITE_SILENT: "The site of {target} does not respond. " + _LATER,
     Obstacle.UNREACHABLE: "The connection to {target} has failed for an unknown reason. " + _LATER,
     Obstacle.SIGN_IN_NEEDED: "You are not signed in. Connect without -N, and open the address that you get.",
     Obstacle.TOO_MANY: "There are too many sessions or connections. Close some, or try again later.",
@@ -45,27 +51,35 @@ _REASONS = {
     Obstacle.OUT_OF_TOUCH: "The entrance cannot check who may enter. " + _LATER,
     Obstacle.STOPPING: "The entrance is stopping. Connect again in a moment.",
 }
-_FAILURES = {
-    Presence.UP: "You may reach {target}, but the connection has failed. " + _LATER,
-    Presence.DOWN: "You may reach {target}, but it is down. " + _LATER,
-    Presence.UNKNOWN: "The site of {target} does not respond. " + _LATER,
-}
 
 
-def reason(obstacle: Obstacle, target: SshTarget | None) -> str:
+def reason(obstacle: Obstacle, target: SshTarget | None, ports: Iterable[int] = ()) -> str:
     """Returns one line that says why a request is refused, or a session is ended."""
-    return _REASONS[obstacle].format(target=plain_name(target.host) if target else "The target")
+    return _REASONS[obstacle].format(
+        target=plain_name(target.host) if target else "The target",
+        port=target and target.port,
+        ports=", ".join(map(str, ports)),
+    )
 
 
-def failure(service: ReachedService, target: SshTarget) -> str:
-    """Returns one line that says why a call has failed that her intentions allow."""
-    name = plain_name(target.host)
+def declined(obstacle: Obstacle, target: SshTarget, ports: Iterable[int] = ()) -> DeclinedCall:
+    """Returns an obstacle with its line. `ports` are the allowed ones, for `WRONG_PORT`."""
+    return DeclinedCall(obstacle, reason(obstacle, target, ports))
+
+
+def failure(service: ReachedService, target: SshTarget) -> DeclinedCall:
+    """Returns why a call has failed that her intentions allow."""
     if service.is_udp_only:
-        return reason(Obstacle.UDP, target)
+        return declined(Obstacle.UDP, target)
     if service.checks_port and target.port not in service.ports:
-        ports = ", ".join(map(str, service.ports))
-        return f"You may not reach the port {target.port} of {name}, but only: {ports}."
-    return _FAILURES[service.presence].format(target=name)
+        return declined(Obstacle.WRONG_PORT, target, service.ports)
+    if service.presence is Presence.UP:
+        message = (
+            f"You may reach {plain_name(target.host)}, but the connection has failed. {_LATER}"
+        )
+        return DeclinedCall(Obstacle.UNREACHABLE, message)
+    is_down = service.presence is Presence.DOWN
+    return declined(Obstacle.DOWN if is_down else Obstacle.SITE_SILENT, target)
 
 
 def welcome(access: SshAccess) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, override
+from unittest import mock
 
 import asyncssh
 import pytest
@@ -15,6 +16,7 @@ from proconsul.client import ApiCall, ApiError, ApiResponse, NoResponseError
 from proconsul.domain.acl.ssh_keys import key_of_blob
 from proconsul.domain.diagnosis.connections import ConnectionOutcome
 from proconsul.domain.error_decoder import decode_error
+from proconsul.domain.mesh.reach import Presence, ReachedService, ReachList
 from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.mesh.entrance.entrants import Entrants
 from proconsul.mesh.entrance.visit import Obstacle, SshTarget
@@ -173,6 +175,39 @@ async def test_a_failed_dial_is_recorded_and_does_not_show_its_error() -> None:
             await (await rig.enter()).open_connection("payroll", 80)
     assert "secret catalog" not in refusal.value.reason
     assert rig.recorder.rows[0].end == (ConnectionOutcome.FAILED, 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("presence", "ports", "told", "recorded"),
+    [
+        (
+            Presence.UP,
+            (80, 5900),
+            "port 23 of hmi, but only: 80, 5900",
+            "refused: port not allowed",
+        ),
+        (Presence.DOWN, (80,), "port 23 of hmi", "refused: port not allowed"),
+        (Presence.UP, (), "speaks UDP", "refused: UDP"),
+        (None, (), "not among the names", "refused: not allowed, or no such service"),
+        (Presence.DOWN, (23,), "it is down", "failed: down"),
+        (Presence.UNKNOWN, (23,), "does not respond", "failed: site does not respond"),
+        (Presence.UP, (23,), "connection has failed", "failed: unreachable"),
+    ],
+)
+async def test_the_record_has_the_cause_that_the_person_is_told(
+    presence: Presence | None, ports: tuple[int, ...], told: str, recorded: str
+) -> None:
+    listed = (ReachedService("hmi", "hub", presence, ports, checks_port=True),) if presence else ()
+    async with entrance() as rig:
+        with (
+            mock.patch.object(rig.context.greeter, "_tried_by", return_value=["hmi.hub"]),
+            mock.patch.object(rig.context.greeter, "_reach", return_value=ReachList(listed)),
+            pytest.raises(asyncssh.ChannelOpenError, match=told),
+        ):
+            await (await rig.enter()).open_connection("hmi", 23)
+    (row,) = rig.recorder.rows
+    assert row.end
+    assert f"{row.end[0]}: {row.reason}" == recorded
 
 
 async def test_nothing_is_dialled_that_cannot_be_recorded() -> None:

@@ -74,7 +74,10 @@ def test_names_and_errors_from_others_bring_neither_escapes_nor_shell_syntax(nam
     lines = [
         *listed.split("\n"),
         *(wording.reason(obstacle, target) for obstacle in Obstacle),
-        *(wording.failure(ReachedService(presence=presence), target) for presence in Presence),
+        *(
+            wording.failure(ReachedService(presence=presence), target).message
+            for presence in Presence
+        ),
         wording.no_sign_in(CommandError(name)).split("\n")[0],
     ]
     assert all(re.fullmatch(r"[ -~]*", line) and not {*"$`"} & {*line} for line in lines)

@@ -194,7 +194,7 @@ def test_the_entrance_says_that_ssh_forwards_no_udp() -> None:
     assert named.callee is None
     assert "only TCP" in wording.reason(named.misnaming, named)
     only_udp = ReachedService("plc", "factory1", checks_port=True)
-    assert "only TCP" in wording.failure(only_udp, SshTarget.parse("plc.factory1", 161))
+    assert "only TCP" in wording.failure(only_udp, SshTarget.parse("plc.factory1", 161)).message
 
 
 def test_the_envoy_of_devices_ends_large_streams_but_refuses_no_calls() -> None:
