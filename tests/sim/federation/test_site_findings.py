@@ -8,6 +8,7 @@ import json
 import re
 from copy import replace
 from typing import Any
+from unittest import mock
 
 import pytest
 from msgspec import UNSET
@@ -16,6 +17,7 @@ from proconsul.compat.releases import BASELINE
 from proconsul.domain.base import decode, encode
 from proconsul.domain.diagnosis.site_report import SiteReport, SiteReportRequest
 from proconsul.domain.errors import UnknownMethodError
+from proconsul.federation.status.health.roll_call import JOINING_S
 from proconsul.rpc import methods
 from tests.sim.federation.layouts import client_in_secondary, only_primary, starts_from
 from tests.support.simulation.federation import Federation
@@ -123,6 +125,54 @@ def test_a_dead_till_is_seen_at_the_hub_until_it_is_repaired(federation: Federat
 
     assert federation["c2"].as_root("services remove till")
     shows(s1, "dc1 service-missing critical till")
+
+
+def enrol_without_starting(federation: Federation) -> tuple[Machine, float]:
+    """Returns the machine `door`, whose agent has not run yet, and a time before its enrolment."""
+    door = federation.machine("dc1", "door", "client")
+    invitation = federation.invite("dc1", "-uses 1 -role client")
+    began = federation.now
+    with mock.patch.object(door, "power_on"):
+        assert door.set_up(f"-join {invitation}")
+    return door, began
+
+
+def causes_at(server: Machine) -> set[str]:
+    """Returns the causes in the followed report of dc1, from which the history and the alerts come."""
+    metrics = server.http("GET", "/v1/internal/federation/metrics").body.decode()
+    return set(re.findall(r'cause="(machine-[a-z]+)"', metrics))
+
+
+@pytest.mark.ci
+@starts_from(only_primary)
+def test_a_machine_that_is_still_joining_is_no_fault(federation: Federation) -> None:
+    s1 = federation["s1"]
+    door, _ = enrol_without_starting(federation)
+    assert "door has just enrolled" in s1.run("federation status -all dc1")
+    assert "machine-silent" not in causes_at(s1)
+    door.power_on()
+    federation.until(door.is_ready)
+    federation.until(lambda: not causes_at(s1), timeout_s=5)
+    federation.sleep(2 * JOINING_S)
+    assert "machine-silent" not in s1.run("federation history")
+
+
+@pytest.mark.ci
+@starts_from(only_primary)
+def test_a_machine_that_never_joins_is_reported_when_its_time_is_up(federation: Federation) -> None:
+    s1 = federation["s1"]
+    _, began = enrol_without_starting(federation)
+    federation.sleep(JOINING_S - 5)
+    assert "door has just enrolled" in s1.run("federation status -all dc1")  # It is reused.
+    federation.until(lambda: "machine-silent" in causes_at(s1))
+    assert federation.now - began < JOINING_S + 8
+
+
+@pytest.mark.ci
+@starts_from(only_primary)
+def test_a_new_machine_that_has_joined_and_died_gets_no_time(federation: Federation) -> None:
+    federation.add("dc1", "door", "client").power_off()
+    assert "machine-silent" in federation["s1"].status().output
 
 
 @pytest.mark.ci

@@ -36,6 +36,7 @@ from proconsul.domain.diagnosis.site_report import (
 from proconsul.domain.federation.remedies import investigate
 from proconsul.federation.status.documents import disk_of
 from proconsul.federation.status.faults import clock_skew
+from proconsul.federation.status.health.roll_call import JOINING_S
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc import methods
 from proconsul.runtime.polling import next_poll
@@ -85,6 +86,8 @@ class OwnSite:
         self._summary = SiteSummary(context)
         self._health = SingleFlight.of_task("site-health", self._inspect, context.spawn, 0.0)
         self._inspected_leader: object = None
+        self._joining_until_s: dict[str, float] = {}
+        """The Unix time by which each machine has to join that the last inspection has found joining."""
         self._sends_alerts: dict[str, bool] = {}
         """What each other server has last said about its settings."""
         self._site_upkeep = SingleFlight.of_task(
@@ -150,22 +153,38 @@ class OwnSite:
     async def _findings(self, request: SiteReportRequest) -> tuple[FindingRow, ...]:
         """Returns the result of a recent inspection, or a finding that says why there is none.
 
-        A blocked call reuses the last inspection until it is too old, or the leader changes. An inspection
-        may hang, for example on a dead disk. The report then says so, and does not repeat the last result.
+        A blocked call reuses the last inspection until it is too old, the leader changes, or a new machine
+        has failed to join in time. An inspection may hang, for example on a dead disk. The report then says
+        so, and does not repeat the last result.
         """
         machines = self._parts.network.gossip.lan.member_count()
         interval_s = max(INSPECTION_S, machines / MACHINES_PER_S_MAX)
+        now_s = self._context.unix_ns() / 1e9
         may_reuse = (
-            request.min_query_index and self._inspected_leader == self._parts.routes.leader()
+            request.min_query_index
+            and self._inspected_leader == self._parts.routes.leader()
+            and all(now_s < until_s for until_s in self._still_joining().values())
         )
         self._health.fresh_s = interval_s if may_reuse else 0.0
         try:
             async with asyncio.timeout(SERVER_S + 1):
-                return await self._health
+                rows = await self._health
         except (ProconsulError, TimeoutError) as error:
             reason = f"the inspection of its servers has failed: {str(error) or 'timeout'}"
             finding = health.UNCHECKED.found(reason, datacenter=self._context.datacenter)
             return (FindingRow.of(finding),)
+        joining = self._still_joining()
+        return tuple(
+            row for row in rows if row.cause != health.MACHINE_JOINING.code or row.node in joining
+        )
+
+    def _still_joining(self) -> dict[str, float]:
+        """Returns `_joining_until_s` without the machines that are alive in gossip by now."""
+        if not self._joining_until_s:
+            return {}
+        members = self._parts.network.gossip.lan.members()
+        alive = {row.name.lower() for row in members if row.status is MemberStatus.ALIVE}
+        return {node: at_s for node, at_s in self._joining_until_s.items() if node not in alive}
 
     async def _current_services(self, request: SiteReportRequest) -> SiteReport:
         """A server without a leader may have an old or empty catalog, so nothing counts as missing there."""
@@ -200,6 +219,11 @@ class OwnSite:
         found += self._servers_without_alerts()
         if parts.routes.leader() is None:
             found.append(routes.NO_LEADER.found(datacenter=self._context.datacenter))
+        joining = {row.node for row in found if row.cause is health.MACHINE_JOINING}
+        listed = self._context.membership.current.members(self._context.datacenter)
+        self._joining_until_s = {
+            row.node: row.enrolled_s + JOINING_S for row in listed if row.node in joining
+        }
         distinct = {(row.cause, row.node, row.reason): row for row in found}
         return tuple(
             map(FindingRow.of, sorted(distinct.values(), key=lambda row: row.severity.rank))

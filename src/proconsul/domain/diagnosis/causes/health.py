@@ -115,6 +115,14 @@ MACHINE_SILENT = PlainCause(
     same_node=True,
     branch_may_report=True,
 )
+MACHINE_JOINING = PlainCause(
+    "machine-joining",
+    Component.MACHINE,
+    Severity.NOTE,
+    "A machine has enrolled in the last 30 seconds, and its agent has not joined yet.",
+    wait("`proconsul setup` is starting it"),
+    branch_may_report=True,
+)
 MACHINE_LEFT = PlainCause(
     "machine-left",
     Component.MACHINE,

@@ -38,6 +38,8 @@ QUERY_S = SELF_CHECK_S + 0.6
 ATTEMPTS = 2
 """Responses are single packets, which can be lost, and a busy machine can miss one deadline."""
 FINDINGS_MAX = 32
+JOINING_S = 30.0
+"""A machine is listed before its agent starts. For this long, it is no fault if gossip has never seen it."""
 
 
 async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
@@ -56,6 +58,7 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
     leader = context.config.identity.node_name
     now_s = context.unix_ns() / 1e9
     absent = listed.keys() - alive.keys()
+    unseen = absent - {member.name.lower() for member in lan.members()}
     departed = {
         node for node in absent if context.store.metadata.get(DEPARTED_MACHINES, node).value
     }
@@ -70,7 +73,9 @@ async def roll_call(context: ServerContext, lan: GossipPool) -> list[Finding]:
         elif node in departed:
             rows = [_left(machine)]
         elif node in capable or not (node in alive or machine.retire_after_s):
-            rows = [_silent(machine, node in alive, lan.local().address[0])]
+            is_joining = node in unseen and 0 <= now_s - machine.enrolled_s < JOINING_S
+            host = lan.local().address[0]
+            rows = [_joining(machine) if is_joining else _silent(machine, node in alive, host)]
         else:
             rows = []
         rows += _of_gateway(machine, gateways)
@@ -152,6 +157,14 @@ def _left(machine: ListedMachine) -> Finding:
     """A fault of the remaining quorum or gateways has its own finding."""
     return health.MACHINE_LEFT.found(
         f"the machine {machine.node} has left {machine.datacenter}, and its key is still valid",
+        datacenter=machine.datacenter,
+        node=machine.node,
+    )
+
+
+def _joining(machine: ListedMachine) -> Finding:
+    return health.MACHINE_JOINING.found(
+        f"the machine {machine.node} has just enrolled, and its agent has not joined yet",
         datacenter=machine.datacenter,
         node=machine.node,
     )
