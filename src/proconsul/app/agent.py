@@ -372,7 +372,8 @@ class _Process:
             restarts = RestartNeeds(config, lambda: agent.envoy_versions())  # noqa: PLW0108 - xDS replaces it
             _ = scope.supervise("restart-needs", partial(restarts.publish, agent.core.lan))
         if is_system_agent():
-            _ = scope.supervise("local-faults", partial(LocalFaults().publish, agent.core.lan))
+            faults = LocalFaults(Path(config.data_dir))
+            _ = scope.supervise("local-faults", partial(faults.publish, agent.core.lan))
         for setting, push in pushes(config.telemetry, self._metrics).items():
             _ = scope.supervise(f"metrics/{setting}", push.run)
         if self._automatic is not None:

@@ -13,10 +13,12 @@ from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
-from proconsul.domain.diagnosis.local_faults import FAULTS_TAG, NO_RULES
+from proconsul.domain.diagnosis.local_faults import DEVICES, FAULTS_TAG, NO_RULES
+from proconsul.domain.mesh.shared_envoy import SHARED_UNIT
 from proconsul.gossip.pool import GossipPool
 from proconsul.runtime.polling import next_poll
 from proconsul.util import closed_upstreams
+from proconsul.util.defaults import DEVICE_ADDRESSES_FILE
 
 LOOK_S = 10.0
 STOPPED_LOOKS = 3
@@ -28,6 +30,8 @@ PAUSED_BY_UPGRADE = Path("/run/proconsul-firewall.paused-by-dpkg")
 _PREFIX = "proconsul-"
 _FIREWALL = f"{_PREFIX}firewall.service"
 """It is not enabled, because the agent's unit starts it."""
+_SHARED_ENVOY = f"{SHARED_UNIT}.service"
+"""For declared devices it is not enabled either, because the firewall's unit starts it."""
 
 
 def is_system_agent() -> bool:
@@ -38,7 +42,8 @@ def is_system_agent() -> bool:
 class LocalFaults:
     """A unit counts as running if two successive looks find the same invocation, unlike in a crash loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, data_dir: Path) -> None:
+        self._device_addresses = data_dir / DEVICE_ADDRESSES_FILE
         self._invocations: dict[str, str] = {}
         self._missed = Counter[str]()
         """For how many successive looks each unit has not counted as running."""
@@ -56,6 +61,9 @@ class LocalFaults:
         units = {path.name for path in ENABLED_UNITS.glob(f"{_PREFIX}*.service")}
         if _needs_firewall_unit():
             units.add(_FIREWALL)
+        with suppress(OSError):
+            if self._device_addresses.stat().st_size:
+                units.add(_SHARED_ENVOY)
         before = self._invocations
         self._invocations = {unit: _invocation(unit) for unit in units}
         self._missed = Counter(
@@ -65,14 +73,16 @@ class LocalFaults:
                 if not invocation or invocation != before.get(unit)
             }
         )
-        faults = {
-            unit.removeprefix(_PREFIX).removesuffix(".service").partition("@")[0]
-            for unit, looks in self._missed.items()
-            if looks >= STOPPED_LOOKS
-        }
+        faults = {_word_for(unit) for unit, looks in self._missed.items() if looks >= STOPPED_LOOKS}
         if any(closed_upstreams.FILE.parent.glob(f"{closed_upstreams.MISSING_PREFIX}*")):
             faults.add(NO_RULES)
         return ",".join(sorted(faults))
+
+
+def _word_for(unit: str) -> str:
+    if unit == _SHARED_ENVOY:
+        return DEVICES
+    return unit.removeprefix(_PREFIX).removesuffix(".service").partition("@")[0]
 
 
 def _needs_firewall_unit() -> bool:

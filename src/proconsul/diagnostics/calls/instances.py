@@ -24,7 +24,7 @@ from proconsul.domain.federation.remedies import (
 from proconsul.domain.mesh.call.arrival import ArrivalReason, InstanceRows
 from proconsul.domain.mesh.call.route import RouteReason
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
-from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST, SHARED_ID
+from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST, SHARED_UNIT
 from proconsul.domain.queries.gateways import UNSELECTED, gateway_choices, labels_of, reaches_only
 from proconsul.mesh.envoy.external_target import device_of
 from proconsul.util.address import host_port
@@ -63,7 +63,7 @@ def restart_sidecars(rows: InstanceRows) -> Clause:
         f"run `{kubectl('delete', row.service)}`"
         if namespace_of(row.service)
         else fill_note(
-            f"on {{node}}, run `systemctl restart proconsul-sidecar@{SHARED_ID}`"
+            f"on {{node}}, run `systemctl restart {SHARED_UNIT}`"
             if SECRET_DIGEST in (row.service.proxy.config or {})
             else "on {node}, restart the proxy as `proconsul connect envoy -proxy-id {id}`",
             {"node": row.node.node, "id": row.service.id},

@@ -10,7 +10,8 @@ from typing import NamedTuple
 from proconsul.domain.diagnosis.causes import services
 from proconsul.domain.diagnosis.findings import Cause, Finding
 from proconsul.domain.diagnosis.site_report import CallPath, DownService, FailedPart, SiteReport
-from proconsul.domain.federation.remedies import fill_note, investigate, provided
+from proconsul.domain.federation.remedies import NO_HELP, fill_note, investigate, provided
+from proconsul.domain.mesh.shared_envoy import SHARED_UNIT
 from proconsul.util.gocase import go_lower
 from proconsul.util.quoting import quoted_name
 
@@ -25,6 +26,7 @@ _OF_DEVICE = (
     f"the device at {{address}} fails the check from {_PLACE}",
     "start or repair the device at {address}, and make sure that it is reachable from",
 )
+_FIND_UNIT = investigate("run `proconsul status` there")
 
 
 class Outage(NamedTuple):
@@ -83,9 +85,11 @@ class Outage(NamedTuple):
             names["address"] = self.down.address
             state, action = _OF_DEVICE
         elif self.down.address and self.down.part == FailedPart.SIDECAR:
-            action = (
-                "restart the sidecar of the devices on"  # They share one, so this is one remedy.
-            )
+            action = f"run `systemctl restart {SHARED_UNIT}` on"  # The devices share one Envoy.
+        remedy = investigate(action + " " + _PLACE, **names) if action else None
+        if remedy and self.down.part == FailedPart.SIDECAR:
+            # The report names neither the instance nor its unit, and a device may have its own sidecar.
+            remedy += provided(NO_HELP if self.down.address else "you need its unit", _FIND_UNIT)
         effect = {
             services.DOWN: f", so {calls} fail",
             services.FAILED_OVER: f", so {calls} fail over",
@@ -102,7 +106,7 @@ class Outage(NamedTuple):
             datacenter=site,
             node=node,
             service=self.service,
-            remedy=investigate(action + " " + _PLACE, **names) if action else None,
+            remedy=remedy,
         )
 
 

@@ -8,20 +8,23 @@ from collections.abc import Iterator
 
 from proconsul.domain.diagnosis.causes import units
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.mesh.shared_envoy import SHARED_UNIT
 
 FAULTS_TAG = "faults"
 """It has some of the words below, separated by commas."""
 NO_RULES = "rules"
+DEVICES = "devices"
 _FAULTS = {
     "gateway": (units.PROXY_STOPPED, "the unit proconsul-gateway is not running"),
     "sidecar": (units.PROXY_STOPPED, "the unit of a sidecar is not running"),
+    DEVICES: (units.PROXY_STOPPED, f"the unit {SHARED_UNIT} of the devices is not running"),
     "edge": (units.STOPPED, "the unit proconsul-edge is not running"),
     "ssh": (units.STOPPED, "the unit proconsul-ssh is not running"),
     "dns": (units.STOPPED, "the unit proconsul-dns is not running"),
     "firewall": (units.STOPPED, "the unit proconsul-firewall is not running"),
     NO_RULES: (units.FIREWALL_MISSING, "the firewall's rules could not be installed"),
 }
-"""Apart from `NO_RULES`, a word is the part of a unit's name after `proconsul-`."""
+"""Apart from `NO_RULES` and `DEVICES`, a word is the part of a unit's name after `proconsul-`."""
 
 
 def announced_faults(datacenter: str, node: str, tag: str) -> Iterator[Finding]:

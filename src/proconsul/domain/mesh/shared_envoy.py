@@ -8,6 +8,7 @@ import hashlib
 
 SHARED_ID = "_external"
 """The ID with which the shared Envoy connects, and the instance of its unit. No added service can have it."""
+SHARED_UNIT = f"proconsul-sidecar@{SHARED_ID}"
 SECRET_DIGEST = "shared_envoy"
 """The key in the `config` of a member."""
 SEPARATOR = "@"

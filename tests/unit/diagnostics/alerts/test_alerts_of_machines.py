@@ -15,7 +15,9 @@ from proconsul.domain.diagnosis.local_faults import announced_faults
 from proconsul.domain.diagnosis.site_report import SiteReport
 from proconsul.federation.status.health.roll_call import FINDINGS_MAX, most_urgent
 from proconsul.host import texts
+from proconsul.host.services import shared_envoy
 from proconsul.util import closed_upstreams
+from proconsul.util.defaults import DEVICE_ADDRESSES_FILE
 
 UNITS = [name + "pay" * name.endswith("@") for name in texts.units("") if name != texts.AGENT_UNIT]
 
@@ -57,7 +59,7 @@ def alerts_for(tag: str, *others: Finding) -> list[str]:
 
 @pytest.mark.parametrize("unit", UNITS)
 def test_each_stopped_unit_is_an_alert_that_names_no_service(systemd: Systemd, unit: str) -> None:
-    faults = LocalFaults()
+    faults = LocalFaults(systemd.directory)
     assert [faults.look() for _ in range(4)] == [""] * 4
     systemd.stop(unit)
     *early, tag = (faults.look() for _ in range(3))
@@ -70,7 +72,7 @@ def test_each_stopped_unit_is_an_alert_that_names_no_service(systemd: Systemd, u
 
 
 def test_a_restart_and_a_disabled_unit_are_no_fault_but_a_crash_loop_is(systemd: Systemd) -> None:
-    faults = LocalFaults()
+    faults = LocalFaults(systemd.directory)
     tags = [faults.look(), faults.look()]
     (systemd.directory / "proconsul-edge.service").unlink()
     systemd.stop("proconsul-edge")
@@ -85,7 +87,7 @@ def test_a_restart_and_a_disabled_unit_are_no_fault_but_a_crash_loop_is(systemd:
 
 
 def test_the_firewalls_unit_may_stop_during_an_upgrade_or_without_rules(systemd: Systemd) -> None:
-    faults = LocalFaults()
+    faults = LocalFaults(systemd.directory)
     systemd.stop(texts.FIREWALL_UNIT)
     local_faults.PAUSED_BY_UPGRADE.touch()
     assert [faults.look() for _ in range(4)] == [""] * 4
@@ -94,9 +96,26 @@ def test_the_firewalls_unit_may_stop_during_an_upgrade_or_without_rules(systemd:
     assert [faults.look() for _ in range(4)] == [""] * 4
 
 
+def test_the_disabled_unit_of_the_devices_must_run_while_some_are_served(systemd: Systemd) -> None:
+    faults = LocalFaults(systemd.directory)
+    addresses = systemd.directory / DEVICE_ADDRESSES_FILE
+    addresses.write_text("")
+    assert [faults.look() for _ in range(4)] == [""] * 4
+    addresses.write_text("192.168.1.20 502\n")
+    *early, tag = (faults.look() for _ in range(3))
+    assert early == ["", ""]
+    (finding,) = announced_faults("shop", "box", tag)
+    assert finding.cause.code == "machine-proxy-stopped"
+    assert f"the unit {shared_envoy.UNIT} " in finding.reason
+    systemd.start(shared_envoy.UNIT)
+    assert [faults.look() for _ in range(2)] == [tag, ""]
+
+
 def test_a_missing_table_is_an_alert(systemd: Systemd) -> None:
     (systemd.directory / f"{closed_upstreams.MISSING_PREFIX}proconsul_agent").touch()
-    assert alerts_for(LocalFaults().look()) == ["in shop, the firewall's rules on box are missing"]
+    assert alerts_for(LocalFaults(systemd.directory).look()) == [
+        "in shop, the firewall's rules on box are missing"
+    ]
 
 
 def test_a_stopped_gateway_is_one_problem_and_hides_no_other_unit() -> None:

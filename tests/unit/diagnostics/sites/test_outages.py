@@ -179,6 +179,21 @@ def test_only_a_device_is_reported_while_another_instance_works(config: dict[str
     assert "plc" in (report.serving or ())
 
 
+@pytest.mark.parametrize(
+    ("address", "beginning"),
+    [
+        ("10.0.0.5:502", "run `systemctl restart proconsul-sidecar@_external` on box in shop"),
+        ("", "restart the sidecar of plc on box in shop"),
+    ],
+)
+def test_the_remedy_for_a_dead_sidecar_has_a_command(address: str, beginning: str) -> None:
+    report = sr.SiteReport(down=(sr.DownService("plc", "box", sr.FailedPart.SIDECAR, 1, address),))
+    (outage,) = find_outages({"shop": report}, lambda _: True, ())
+    remedy = FindingRow.of(outage.finding(lambda *_: True)).remedy
+    assert remedy.startswith(beginning)
+    assert "run `proconsul status` there" in remedy
+
+
 def test_a_route_without_instances_does_not_blame_the_healthy_service() -> None:
     federation = Federation()
     add(federation, "dc1", "search", "passing")

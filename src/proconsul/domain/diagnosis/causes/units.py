@@ -14,7 +14,7 @@ PROXY_STOPPED = PlainCause(
     "machine-proxy-stopped",
     Component.PROXY,
     Severity.CRITICAL,
-    "The enabled unit of a gateway or a sidecar is stopped, or keeps restarting.",
+    "The unit of a gateway, a sidecar or the devices is stopped although it is needed, or keeps restarting.",
     _LOOK_THERE,
     follows_from=(health.MACHINE_GATEWAY, *health.MACHINE_GATEWAY.follows_from, services.DOWN),
     same_node=True,
