@@ -243,6 +243,12 @@ def _node(host: str = "192.168.1.20", **failing: str) -> NodeInfo:
         (_node(), "served", ""),
         (_node(plc="refused\x1b[2J"), "down", "box: refused"),
         (_node(proxy="refused"), "not served", "box: its Envoy fails"),
+        (_node(proxy=""), "not served", "box: its Envoy is still starting, or has stopped"),
+        (
+            _node(proxy="connect: connection refused"),
+            "not served",
+            "box: its Envoy is still starting",
+        ),
         (_node("192.168.1.99"), "not served", "box: it has not applied"),
         (_node(**{refusal_id("plc"): "it is our address"}), "not served", "box: it is our address"),
         (None, "not served", "box: it is not in the catalog"),

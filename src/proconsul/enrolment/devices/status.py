@@ -34,6 +34,7 @@ from proconsul.domain.federation.served_devices import (
     serving_problem,
 )
 from proconsul.domain.mesh.config_entries.devices import Device, DevicesConfigEntry
+from proconsul.domain.mesh.shared_envoy import SHARED_UNIT
 from proconsul.domain.options import NodeSpecificRequest
 from proconsul.enrolment.devices.adoption import added_devices
 from proconsul.enrolment.issuer import check_target
@@ -48,6 +49,10 @@ from proconsul.util.refusal import Refusal
 
 RESPONSE_S = 5.0
 _NOT_YET = "it has not applied the entry yet, which needs this release and a shared Envoy there"
+_NOT_LISTENING = (
+    "its Envoy is still starting, or has stopped: if this lasts for a minute, run"
+    f" `systemctl restart {SHARED_UNIT}` there"
+)
 _REMOVED = (
     "removed since this entry was written: to serve it again, repeat `proconsul config write`"
 )
@@ -97,12 +102,19 @@ class MachineRows:
             return MachineVerdict(DeviceState.NOT_SERVED, _NOT_YET)
         for check in self._failing[sidecar.id]:
             if check.type != "alias":
-                return MachineVerdict(DeviceState.NOT_SERVED, f"its Envoy fails {_describe(check)}")
+                return MachineVerdict(DeviceState.NOT_SERVED, _envoy_fault(check))
         for check in self._failing[device.name]:
             return MachineVerdict(
                 DeviceState.DOWN, plain_text(check.output) or "the check has not passed yet"
             )
         return MachineVerdict(DeviceState.SERVED)
+
+
+def _envoy_fault(check: HealthCheck) -> str:
+    """The catalog has no times, so an Envoy that is starting looks like one that has stopped."""
+    if not check.output or check.output.endswith("connection refused"):
+        return _NOT_LISTENING
+    return f"its Envoy fails {_describe(check)}"
 
 
 def _describe(check: HealthCheck) -> str:
