@@ -186,7 +186,10 @@ def test_a_call_has_its_outcome_and_is_found_by_its_person(federation: Federatio
     printed = s1.run("federation history -person bob")
     assert 'bob connected to "till.f1"' in printed
     assert "ada" not in printed.split()
-    assert "shows nothing of bo." in s1.run("federation history -person bo")
+    assert "`proconsul people connections -person bob`" in printed
+    printed = s1.run("federation history -person bo")
+    assert "shows no change, sign-in or call by bo." in printed
+    assert "`proconsul people connections -person bo`" in printed
     for query in "person=the+servers", "person=ada&site=dc2":
         assert s1.http("GET", f"{HISTORY}?{query}").status == 400
 

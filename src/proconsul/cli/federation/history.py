@@ -11,6 +11,7 @@ from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.goduration import format_duration
 from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
+from proconsul.util.quoting import shell_word
 
 NAMES_MAX = 5
 
@@ -19,7 +20,7 @@ NAMES_MAX = 5
     string_flag(
         "service", "Shows only this service, and the faults of its sites' servers and links."
     ),
-    string_flag("person", "Shows only what this person did. Give her name as `people list` does."),
+    string_flag("person", "Shows only what this person did. Give the name as `people list` does."),
     bool_flag("all", "Also shows routine lines: the servers' upkeep, and renewed certificates."),
     string_flag("since", "The beginning, as a duration before now or a time in RFC 3339.", "24h"),
     string_flag("until", "The end, in the same form. The default is now."),
@@ -82,8 +83,17 @@ def _lines(report: h.HistoryReport, person: str = "") -> Iterator[str]:
         yield from ("", f"Observed {time}, with nothing to show: {some_names(quiet, NAMES_MAX)}.")
     if person and not report.changes:
         yield ""
-        yield f"{report.datacenter} shows nothing of {person}. `proconsul people list` has the whole names."
+        yield (
+            f"{report.datacenter} shows no change, sign-in or call by {person}."
+            " `proconsul people list` has the whole names."
+        )
     yield from _changes(report)
+    if person:
+        connections = f"proconsul people connections -person {shell_word(person)}"
+        yield from (
+            "",
+            f"Connections through the SSH entrances are not shown here: run `{connections}`.",
+        )
     if report.datacenter != report.primary_datacenter and not person:
         yield from ("", f"The primary {report.primary_datacenter} has the history of all sites.")
 
