@@ -75,8 +75,8 @@ def _refuse_whatever_sshd_allows(hub: Node, laptop: Laptop) -> None:
 
 def _take_over(hub: Node, laptop: Laptop) -> None:
     output = hub.run("proconsul setup -role ssh")
-    assert "ssh -N -p 2222 -L 5020:SERVICE.SITE:PORT carl@HUB" in output
-    assert "Not taken over: rita: she was removed" in output
+    assert "ssh -N -p 2222 -L 5020:SERVICE.SITE:PORT carl@ENTRANCE" in output
+    assert "Not taken over: rita: this person was removed" in output
     assert hub.run("! getent passwd carl dora rita && ls /etc/ssh/sshd_config.d") == ""
     hub.until("proconsul status", "2 people have valid keys")
     laptop.open_terminal("carl", "ssh -p 2222 carl@hub")

@@ -239,5 +239,5 @@ def _make_mistakes(team: Team) -> None:
     run("ada", "logout")
     assert re.search(r"ada@example.com +- +0 ", run("grace", "people list"))
     assert "login -type=oidc" in team.is_refused("ada", "ssh")
-    assert "She CAN SIGN IN AGAIN" in team.types("grace", "remove")
-    assert "If she has an account" in run("grace", "people remove -dry-run bob")
+    assert "ada@example.com CAN SIGN IN AGAIN" in team.types("grace", "remove")
+    assert "With an account at a provider, bob" in run("grace", "people remove -dry-run bob")

@@ -342,7 +342,7 @@ def test_each_role_reads_the_reports_and_only_the_administrator_removes(
     assert s1.http("GET", f"{LEAF}/web", token=secrets["dial"]).status == 403
     for command in "people list", "people remove read", "people add eve":
         assert "denied" in s1.try_run(command, token=secrets["dial"]).output
-    assert "herself" in s1.try_run("people remove admin", token=secrets["admin"]).output
+    assert "themselves" in s1.try_run("people remove admin", token=secrets["admin"]).output
     assert "Nothing was changed" in s1.run("people remove -dry-run read")
     s1.run("people remove dial", token=secrets["admin"])
     people = s1.get("/v1/operator/people")["People"]

@@ -99,7 +99,7 @@ def test_another_role_ends_his_earlier_tokens_and_no_restore_revives_them(
     assert works(s1, first)
     snapshot = federation.snapshot("dc1")
 
-    assert "her own role" in s1.try_run("people add -role read karl", token=first).output
+    assert "their own role" in s1.try_run("people add -role read karl", token=first).output
     assert not s1.http("PUT", "/v1/operator/people/add?name=karl&role=people-read&ttl=1s")
     assert works(s1, first)
     assert "earlier tokens (3) have ended" in s1.run("people add -role read karl")
@@ -122,7 +122,7 @@ def test_a_token_with_a_ready_role_from_the_acl_api_follows_the_same_rules(
     karl = add(s1, "-role admin karl")
     create = partial(s1.http, "PUT", "/v1/acl/token")
     assert b"web is a service" in create(token_body("karl", "people-dial-web")).body
-    assert b"her own role" in create(token_body("karl", "people-read"), karl).body
+    assert b"their own role" in create(token_body("karl", "people-read"), karl).body
     assert not create(token_body("karl", "people-read") | {"SecretID": "invalid"})
     assert works(s1, karl)
     assert create(token_body("karl", "people-read"))

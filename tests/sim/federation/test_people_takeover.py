@@ -60,8 +60,8 @@ def test_people_keep_their_keys_identity_expiry_and_sign_in(
 
     result = s1.as_root(SETUP)
     assert result, result.output
-    assert f"ssh -N -p 2200 -L 5020:SERVICE.SITE:PORT {CARL}@HUB" in result.output
-    assert "ssh -p 2200 -L 8550:localhost:8550 dora@HUB" in result.output
+    assert f"ssh -N -p 2200 -L 5020:SERVICE.SITE:PORT {CARL}@ENTRANCE" in result.output
+    assert "ssh -p 2200 -L 8550:localhost:8550 dora@ENTRANCE" in result.output
     assert "Not taken over: emil, whose account was closed" in result.output
     stored = {
         name: (set(row["Keys"]), row["Identity"], row["ExpiresS"], row["AuthMethod"])
@@ -91,8 +91,8 @@ def test_the_keys_of_removed_people_are_not_taken(
         s1.try_run(f"people remove {name}")
     people.add(s1, f"-identity contractor {CARL}")
     output = s1.as_root(SETUP).output
-    assert f"Not taken over: {CARL}: she was removed" in output
-    assert "Not taken over: dora: she was removed" in output
+    assert f"Not taken over: {CARL}: this person was removed" in output
+    assert "Not taken over: dora: this person was removed" in output
     assert not hub.entrants()
     assert not accounts.users
 
@@ -109,8 +109,8 @@ def test_the_keys_of_expired_people_are_only_kept_in_a_file(
     keys = accounts.homes / "dora/authorized_keys"
     keys.write_text(re.sub(r'(?<=expiry-time=")\d+', date, keys.read_text()))
     output = s1.as_root(SETUP).output
-    assert f"Not taken over: {CARL}: her token has expired or was deleted" in output
-    assert "Not taken over: dora: her access has expired" in output
+    assert f"Not taken over: {CARL}: the token has expired or was deleted" in output
+    assert "Not taken over: dora: the access has expired" in output
     assert not hub.entrants()
     s1.run(f"people add -identity contractor -ssh-key {accounts.homes}/dora.pub dora")
     assert set(hub.entrants()["dora"]["Keys"]) == set(KEYS)

@@ -83,7 +83,9 @@ def test_an_entrance_gets_only_the_certificates_of_people_with_keys(federation: 
     e1 = federation["e1"]
     entrance = Entrance(e1)
     printed = add_with_key(e1, "-identity contractor -expires 10m carl")
-    assert "ssh -J carl@HUB:2222" in printed
+    assert "ssh -J carl@ENTRANCE:2222" in printed
+    assert "Replace ENTRANCE with the host name or address" in printed
+    assert {"she", "her"}.isdisjoint(printed.lower().split())
     assert "dc1/e1" in printed
     add(s1, "-identity support ada")
     assert list(entrance.people()) == ["carl"]
@@ -403,10 +405,12 @@ def test_a_takeover_brings_back_no_access_that_has_ended(federation: Federation)
     delete_token(s1, tokens["dora"])
     add_with_key(s1, "eve", "tablet")
     s1.try_run("people remove ada")
-    assert account_of("ada") == AccountTakeover(None, "she was removed")
-    assert account_of("bob", lasts_s=-1) == AccountTakeover(None, "her access has expired")
-    assert account_of("dora") == AccountTakeover(None, "her token has expired or was deleted")
-    assert account_of("eve") == AccountTakeover(None, "she has got other keys since, which stay")
+    assert account_of("ada") == AccountTakeover(None, "this person was removed")
+    assert account_of("bob", lasts_s=-1) == AccountTakeover(None, "the access has expired")
+    assert account_of("dora") == AccountTakeover(None, "the token has expired or was deleted")
+    assert account_of("eve") == AccountTakeover(
+        None, "this person has got other keys since, which stay"
+    )
     taken = SshAccess("carl", (public_key("old"),), "contractor", granted_s + 3600)
     weak = f"these keys are too weak, and were left out: {fingerprint(rsa_key(1024))}"
     for _ in range(2):
@@ -442,12 +446,12 @@ def test_a_new_shared_key_is_refused_and_an_old_one_or_an_identity_without_inten
     s1.wait(membership.commit(stored), unit="agent")
     printed = add_with_key(s1, "-identity contractr karl")
     assert "no intention that allows contractr" in printed
-    assert "Her key also admits carl." in printed
+    assert "This key also admits carl." in printed
     assert "shares an identity" not in printed
 
     printed = add_with_key(s1, "-identity contractor pat", "desktop")
     assert "shares an identity with carl." in printed
     assert "Warning" not in printed
 
-    assert "HER KEY STILL ENTERS as karl" in s1.run("people remove carl")
+    assert "THE KEY STILL ENTERS as karl" in s1.run("people remove carl")
     assert "STILL ENTERS" not in s1.run("people remove karl")

@@ -25,10 +25,10 @@ _HEAD = ["Began", "Ended", "Person", "Target", "Outcome", "Sent", "Received", "F
 
 
 @command(
-    string_flag("person", "Shows only this person. Give her name as `people list` does."),
+    string_flag("person", "Shows only this person. Give the name as `people list` does."),
     string_flag(
         "target",
-        "Shows only SERVICE or SERVICE.DATACENTER. A further :PORT selects the port that she has typed, and a"
+        "Shows only SERVICE or SERVICE.DATACENTER. A further :PORT selects the port that was typed, and a"
         " service with one port takes any.",
     ),
     string_flag("since", "The beginning, as a duration before now or a time in RFC 3339.", "24h"),
@@ -42,7 +42,7 @@ def show(parsed: Parsed) -> None:
     period, and the gaps in that record. Calls by `connect dial` and `connect proxy` are not
     included. Times are in UTC. The outcomes are:
 
-      refused     the entrance has not dialled
+      refused     the entrance has turned it down, for example for its name or port
       failed      it has reached no proxy of the target
       answered    at least one byte has come back
       no answer   none has, for example because the called side denies the call

@@ -56,23 +56,23 @@ _IDENTITY_FLAG = strings_flag(
 
 _AS_SERVICE_FLAG = bool_flag(
     "as-service",
-    "Accept an identity that is a registered service. She can then call all that this service may call."
-    " Each renewal needs it again.",
+    "Accept an identity that is a registered service. The person can then call all that this service may"
+    " call. Each renewal needs it again.",
 )
 
 
 @command(
     string_flag(
         "role",
-        "One of read, dial and admin. Default: dial with -identity, or else her present role. A new"
+        "One of read, dial and admin. Default: dial with -identity, or else the present role. A new"
         " person gets read.",
     ),
     _IDENTITY_FLAG,
     _AS_SERVICE_FLAG,
     string_flag(
         "expires",
-        "The lifetime of her token or keys, such as 8h or 30d, or the last day as YYYY-MM-DD. Default:"
-        " 90d, or the present expiry of her keys.",
+        "The lifetime of the token or keys, such as 8h or 30d, or the last day as YYYY-MM-DD. Default:"
+        " 90d, or the present expiry of the keys.",
         "90d",
     ),
     *ssh_people.SSH_FLAGS,
@@ -84,13 +84,13 @@ _AS_SERVICE_FLAG = bool_flag(
 def add(parsed: Parsed) -> int:
     """Prints a token for a person, which is valid in all datacenters. The role `read` sees the
     reports, `dial` can also run `connect dial`, and `admin` can do everything. A new identity
-    reaches only what intentions allow it by name, and not by *. Another role or identity than she
-    has ends her earlier tokens and their certificates. That closes the open connections of the
-    identities as which she has dialled, and so does the expiry of her last token. It needs
+    reaches only what intentions allow it by name, and not by *. A change of role or identity
+    ends the person's earlier tokens and their certificates. That closes the open connections of the
+    identities that they have dialled as, and so does the expiry of the last token. It needs
     acl = "write".
 
-    With -ssh-key, she gets no token, but comes in by any SSH entrance, and the command prints what
-    to send her. A repetition changes only what it names, and gives her a token only with -role.
+    With -ssh-key, the person gets no token, but comes in by any SSH entrance, and the command prints
+    what to send. A repetition changes only what it names, and gives a token only with -role.
 
     $ proconsul people add ada
     $ proconsul people add -role dial -identity support grace@example.com
@@ -121,15 +121,15 @@ def add(parsed: Parsed) -> int:
     err(f"==> {name} {'keeps' if plan.keeps_roles else 'has'} the role {' and '.join(roles)}.")
     for note in (*notes, *_effects(plan)):
         err(note)
-    err("==> She can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")
+    err(f"==> {name} can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")
     err(
-        f"==> It lasts until {ssh_people.local_time(time.time() + expires_ns / 1e9)}. To end her access"
+        f"==> It lasts until {ssh_people.local_time(time.time() + expires_ns / 1e9)}. To end the access"
         f" earlier, run `proconsul people remove {shell_word(name)}`."
     )
     if colleagues := sharing_identity(client, name, roles):
         err(
-            f"==> She shares an identity with {', '.join(colleagues)}. When her last token expires, their"
-            " open connections are closed once, too. `-identity NAME` gives her one of her own."
+            f"==> {name} shares an identity with {', '.join(colleagues)}. When the last token of {name}"
+            " expires, their open connections are closed once, too. `-identity NAME` gives a separate one."
         )
     kind = arrival.REMOVED_PEOPLE if plan.ended_tokens or plan.ends_ssh else arrival.TOKENS
     return arrival.await_on_request(parsed, client, kind)
@@ -138,11 +138,11 @@ def add(parsed: Parsed) -> int:
 def _effects(plan: PersonAddition) -> Iterator[str]:
     """Yields what a new token does to her earlier access."""
     if plan.ended_tokens:
-        yield f"==> Her earlier tokens ({plan.ended_tokens}) have ended, because her role has changed."
+        yield f"==> The earlier tokens ({plan.ended_tokens}) have ended, because the role has changed."
     if plan.ends_ssh:
-        yield "==> Her SSH keys have ended, because this role may not dial as their identity."
+        yield "==> The SSH keys have ended, because this role may not dial as their identity."
     elif plan.ssh:
-        yield "Warning: Her SSH keys are unchanged. To renew them, give -expires without -role."
+        yield "Warning: The SSH keys are unchanged. To renew them, give -expires without -role."
 
 
 @command(_IDENTITY_FLAG, _AS_SERVICE_FLAG, JSON_FLAG, *CLIENT_FLAGS)
@@ -173,7 +173,7 @@ def create_roles(parsed: Parsed) -> None:
 @command(JSON_FLAG, *CLIENT_FLAGS)
 def list_all(parsed: Parsed) -> None:
     """Lists the people with their roles, last sign-in and SSH keys. A person who has logged out, or whose
-    access has expired, stays listed until she is removed. It needs acl = "read".
+    access has expired, stays listed until a removal. It needs acl = "read".
 
     $ proconsul people list
     """
@@ -217,15 +217,15 @@ def _cells(person: PersonSummary) -> list[str]:
 
 @command(
     bool_flag("dry-run", "Print what would happen, and change nothing."),
-    bool_flag("keep-connections", "Close no open connections but her SSH sessions."),
+    bool_flag("keep-connections", "Close no open connections but the person's SSH sessions."),
     arrival.WAIT_FLAG,
     JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] NAME",
 )
 def remove(parsed: Parsed) -> int:
-    """Ends a person's tokens and SSH keys, and makes proxies refuse her certificates. It closes the open
-    connections of every identity for which she has had a certificate, also those of her
+    """Ends a person's tokens and SSH keys, and makes proxies refuse their certificates. It closes the open
+    connections of every identity for which the person has had a certificate, also those of
     colleagues. If a full member is away, it closes those of all identities. It needs
     acl = "write", and the primary must be reachable.
 
@@ -258,9 +258,9 @@ def remove(parsed: Parsed) -> int:
 
 def _describe_connections(person: PersonSummary, keeps: bool) -> str:
     if keeps:
-        hers = "also hers, except for her SSH sessions" if person.ssh else "also hers"
+        own = f"also those of {person.name}" + (", except for SSH sessions" if person.ssh else "")
         return (
-            f"OPEN CONNECTIONS STAY, {hers}. To close them, repeat this without -keep-connections."
+            f"OPEN CONNECTIONS STAY, {own}. To close them, repeat this without -keep-connections."
         )
     known = f" The primary knows of: {', '.join(person.identities)}." if person.identities else ""
     return (
@@ -279,26 +279,28 @@ def _outcome(report: PersonRemovalReport, aliases: list[str], *, is_done: bool) 
     verb = "Removed" if is_done else "This would remove"
     if person.ssh:
         keys = len(person.ssh.keys)
-        yield f"{verb} {person.name}, with her SSH keys ({keys}), certificates and tokens ({person.active})."
+        yield f"{verb} {person.name}, with all SSH keys ({keys}), certificates and tokens ({person.active})."
     elif person.last_sign_in or person.identities or person.expired:
-        yield f"{verb} {person.name}, with her certificates and her tokens ({person.active})."
+        yield f"{verb} {person.name}, with all certificates and tokens ({person.active})."
     else:
         yield f"{verb} only the name {person.name}."
-        yield "The primary knows no token and no certificate of hers."
+        yield "The primary knows no token and no certificate under that name."
         if report.similar:
             yield f"These people KEEP THEIR ACCESS: {', '.join(report.similar)}."
     if aliases:
-        yield f"HER KEY STILL ENTERS as {', '.join(aliases)}, until you remove it there."
+        yield f"THE KEY STILL ENTERS as {', '.join(aliases)}, until you remove it there."
     if report.providers:
-        subject = "She" if person.auth_methods else "If she has an account at a provider, she"
+        subject = (
+            person.name if person.auth_methods else f"With an account at a provider, {person.name}"
+        )
         yield (
             f"{subject} CAN SIGN IN AGAIN with the auth method {', '.join(report.providers)}, as long as its"
-            " provider accepts her. Disable her account there, and repeat this if she has signed in by then."
+            " provider accepts the account. Disable it there, and repeat this after any further sign-in."
         )
     if report.outdated:
         yield (
-            f"Servers in {', '.join(report.outdated)} have to be upgraded. Until then, her certificates"
-            " may work there until they expire, and her connections may stay open."
+            f"Servers in {', '.join(report.outdated)} have to be upgraded. Until then, the certificates"
+            " may work there until they expire, and their connections may stay open."
         )
     if not is_done:
         yield "Nothing was changed."

@@ -38,11 +38,13 @@ from proconsul.util.quoting import shell_word
 SSH_FLAGS = (
     strings_flag(
         "ssh-key",
-        "A file with her public SSH keys, from OpenSSH or PuTTY, or - for standard input. May be"
-        " repeated. They replace her earlier keys.",
+        "A file with the public SSH keys, from OpenSSH or PuTTY, or - for standard input. May be"
+        " repeated. They replace the earlier keys.",
     ),
-    string_flag("sign-in", "The auth method at which she must sign in, besides having her key."),
-    bool_flag("no-sign-in", "Let her key suffice again."),
+    string_flag(
+        "sign-in", "The auth method at which the person must sign in, besides having a key."
+    ),
+    bool_flag("no-sign-in", "Let the key suffice again."),
 )
 
 
@@ -85,7 +87,8 @@ def set_access(parsed: Parsed, name: str, roles: Sequence[str]) -> int:
     report = decode_report(document, SshChangeReport)
     lines = command_lines(name, has_sign_in=bool(report.access.auth_method))
     head = (
-        f"{name} runs these, with the address of an entrance as HUB, and its port if that differs:"
+        f"{name} runs these. Replace ENTRANCE with the host name or address at which {name} reaches an SSH"
+        f" entrance,\nand {SSH_PORT} with its port if that differs:"
     )
     out_result(parsed, document, f"{head}\n\n{lines}\n")
     for line in (*_describe(report), *notes, *_likely_slips(client, report.access)):
@@ -95,20 +98,20 @@ def set_access(parsed: Parsed, name: str, roles: Sequence[str]) -> int:
 
 
 def command_lines(
-    name: str, host: str = "HUB", port: int = SSH_PORT, *, has_sign_in: bool = False
+    name: str, host: str = "ENTRANCE", port: int = SSH_PORT, *, has_sign_in: bool = False
 ) -> str:
     """Returns the indented commands for a person's laptop."""
     user = ssh_user_of(name)
     login = shell_word(f"{user}@{host}")
     jump = shell_word(f"{user}@{host_port((host, port))}")
-    first = f"ssh -p {port} {login}  # lists what she may reach"
+    first = f"ssh -p {port} {login}  # lists each allowed SERVICE.SITE:PORT"
     if has_sign_in:
         callback = f"{CALLBACK_PORT}:{CALLBACK_ADDRESS}"
-        first = f"ssh -p {port} -L {callback} {login}  # signs her in, and lists what she may reach"
+        first = f"ssh -p {port} -L {callback} {login}  # signs in, and lists each allowed SERVICE.SITE:PORT"
     lines = (
         first,
         f"ssh -N -p {port} -L 5020:SERVICE.SITE:PORT {login}",
-        f"ssh -J {jump} USER@ssh.SITE",
+        f"ssh -J {jump} USER@ssh.SITE  # USER is an account on that machine",
     )
     return "\n".join(f"    {line}" for line in lines)
 
@@ -140,24 +143,27 @@ def _describe(report: SshChangeReport) -> Iterator[str]:
     """Yields all her settings, also those that she has kept, and what has ended."""
     access = report.access
     name = shell_word(access.name)
-    yield f"==> She reaches what intentions allow for {access.identity}."
+    yield f"==> {access.name} reaches what intentions allow for {access.identity}."
     for key in access.keys:
-        yield f"==> Her key: {fingerprint(key)}"
+        yield f"==> Key: {fingerprint(key)}"
     for key in report.earlier.keys if report.earlier else ():
         if key not in access.keys:
-            yield f"==> Her earlier key {fingerprint(key)} has ended, with its sessions."
+            yield f"==> The earlier key {fingerprint(key)} has ended, with its sessions."
     if access.auth_method:
         role = dialling_role(access.identity).name
-        yield f"==> She must sign in. A binding rule of {access.auth_method} must give her the role {role}."
+        yield (
+            f"==> {access.name} must sign in. A binding rule of {access.auth_method} must grant the role"
+            f" {role}."
+        )
     if report.ended_tokens:
-        yield f"==> Her tokens ({report.ended_tokens}) have ended, because her identity has changed."
+        yield f"==> The earlier tokens ({report.ended_tokens}) have ended, because the identity has changed."
     if report.kept_tokens:
         yield (
-            f"Warning: Her tokens ({report.kept_tokens}) are unchanged, and work without a key. To renew"
-            " them, give -role."
+            f"Warning: The earlier tokens ({report.kept_tokens}) are unchanged, and work without a key."
+            " To renew them, give -role."
         )
     yield (
-        f"==> Her keys last until {local_time(access.expires_s)}. To end her access earlier, run"
+        f"==> The keys last until {local_time(access.expires_s)}. To end the access earlier, run"
         f" `proconsul people remove {name}`."
     )
     if report.entrances:
@@ -176,13 +182,14 @@ def _likely_slips(client: Client, access: SshAccess) -> Iterator[str]:
         )
     if aliases := sharing_key(client, access):
         yield (
-            f"Warning: Her key also admits {some_names(aliases, arrival.NAMES_MAX)}. Whoever has it can"
+            f"Warning: This key also admits {some_names(aliases, arrival.NAMES_MAX)}. Whoever has it can"
             " enter under each of these names, and a removal ends only one."
         )
     if colleagues := sharing_identity(client, access.name, [dialling_role(identity).name]):
         yield (
-            f"==> She shares an identity with {some_names(colleagues, arrival.NAMES_MAX)}. Her removal"
-            " closes their open connections once, too. `-identity NAME` gives her one of her own."
+            f"==> {access.name} shares an identity with {some_names(colleagues, arrival.NAMES_MAX)}."
+            f" Removing {access.name} closes their open connections once, too. `-identity NAME` gives a"
+            " separate one."
         )
 
 
@@ -222,9 +229,11 @@ def take_over(
     all_keys = list(filter(None, key_file_text.splitlines()))
     keys = list(filter(is_usable, all_keys))
     if not 0 < len(keys) <= KEYS_MAX:
-        return AccountTakeover(None, f"she has {len(keys)} usable keys, and needs 1 to {KEYS_MAX}")
+        return AccountTakeover(
+            None, f"the account has {len(keys)} usable keys, and needs 1 to {KEYS_MAX}"
+        )
     if expires_s <= time.time():
-        return AccountTakeover(None, "her access has expired")
+        return AccountTakeover(None, "the access has expired")
     send = partial(
         client.operator.set_ssh_access,
         name=name,
@@ -239,14 +248,14 @@ def take_over(
     accessor = _accessor_of(client, token_secret)
     if report.outcome == SshOutcome.STORED:
         if not (auth_method or accessor):
-            return AccountTakeover(None, "her token has expired or was deleted")
+            return AccountTakeover(None, "the token has expired or was deleted")
         report = decode_report(send().raw, SshChangeReport)
     if report.outcome == SshOutcome.REMOVED:
-        return AccountTakeover(None, "she was removed")
+        return AccountTakeover(None, "this person was removed")
     if accessor:
         client.acl.delete_token(accessor)
     if set(report.access.keys) != set(keys):
-        return AccountTakeover(None, "she has got other keys since, which stay")
+        return AccountTakeover(None, "this person has got other keys since, which stay")
     weak = ", ".join(fingerprint(key) for key in all_keys if key not in keys)
     return AccountTakeover(
         report.access, weak and f"these keys are too weak, and were left out: {weak}"

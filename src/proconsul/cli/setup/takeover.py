@@ -103,6 +103,5 @@ class TakeOverAccounts(HostAction):
             record.person, port=self.spec.ssh_port, has_sign_in=bool(result.access.auth_method)
         )
         head = f"==> Took {person} over{reason and f', but {reason}'}"
-        return (
-            f"{head}. She now runs these, with the address of this machine as HUB:\n\n{commands}\n"
-        )
+        usage = f"{person} now runs these, with the address of this machine as ENTRANCE"
+        return f"{head}. {usage}:\n\n{commands}\n"

@@ -91,7 +91,7 @@ async def remove(api: HttpApi, req: ApiRequest) -> Response:
     """Removes a person."""
     name = req.first("name").lower()
     if not NAME.fullmatch(name):
-        raise bad_request("Name the person in ?name, as `proconsul people list` shows her")
+        raise bad_request("Name the person in ?name, as `proconsul people list` shows it")
     request = RemovePersonRequest(
         token=api.token(req),
         name=name,

@@ -68,7 +68,7 @@ class LocalCallers:
         if users <= self._own_users and (users or not _is_local(source[0])):
             return True
         log.warning(
-            "refused %s: this proxy has a person's token, and serves only her own user. %s",
+            "refused %s: this proxy has a person's token, and serves only its own user. %s",
             host_port(source),
             f"The caller has the user ID {max(users)}"
             if users

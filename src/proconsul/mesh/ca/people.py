@@ -172,7 +172,7 @@ def _closable(person: CertifiedPerson, removals: RemovedPerson) -> tuple[str, ..
     """Returns the identities whose connections are to be closed. An expiry never closes those of all."""
     if removals.has_expired and WILDCARD in person.identities:
         log.warning(
-            "a person whose token has expired had too many identities to list, so her connections stay"
+            "a person whose token has expired had too many identities to list, so the connections stay"
             " open. Close them with `proconsul intention disconnect`: name=%s",
             person.name,
         )

@@ -225,7 +225,7 @@ class _People:
         async with exclusively(self._context, name):
             tokens = await tokens_of(self._system, name)
             if any(token.secret_id == request.token for token in tokens):
-                raise RequestError(f"{name} cannot remove herself: run this with another token")
+                raise RequestError(f"{name} cannot remove themselves: run this with another token")
             report = await self._report(summarize(self._context, name, tokens))
 
             def rows_of(removal: PersonRemoval) -> Iterator[Revocation]:

@@ -76,8 +76,8 @@ async def refuse_services(system: AclSystem, roles: Collection[str], secret: str
         service = found[0][0]
         sites = some_names([site for name, site in found if name == service], SITES_SHOWN)
         raise RequestError(
-            f"{service} is a service in {sites}, so she could call all that it may call: choose another"
-            " -identity, or give `proconsul people add` the option -as-service"
+            f"{service} is a service in {sites}, so a person could call all that it may call: choose"
+            " another -identity, or give `proconsul people add` the option -as-service"
         )
 
 
@@ -103,7 +103,7 @@ def refuse_own(name: str, tokens: Sequence[ACLToken], secret: str) -> None:
     """Raises `RequestError` if the caller's token is among those that are about to end."""
     if any(token.secret_id == secret for token in tokens):
         raise RequestError(
-            f"{name} cannot change her own role, because that ends her tokens: run this with another token"
+            f"{name} cannot change their own role, since that ends their tokens: run this with another token"
         )
 
 
@@ -129,7 +129,7 @@ async def supersede(system: AclSystem, name: str, roles: Collection[str], secret
 
     if tokens or ends_keys or _expired_with_other_roles(system, name, roles):
         await people.end_tokens(system, name, rows_of)
-        log.warning("a person got another role, which ends her earlier tokens: name=%s", name)
+        log.warning("a person got another role, which ends the earlier tokens: name=%s", name)
     return len(tokens)
 
 

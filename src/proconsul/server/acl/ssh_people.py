@@ -93,7 +93,7 @@ def _refuse_keys_of_others(
     for other in all_ssh_access(context.membership.refresh()) if new else ():
         for key in sorted(new.intersection(other.keys)):
             raise RequestError(
-                f"the key {fingerprint(key)} belongs to {other.name}: give {change.name} a key of her own,"
+                f"the key {fingerprint(key)} belongs to {other.name}: give {change.name} a separate key,"
                 f" or first run `proconsul people remove {other.name}`"
             )
 
@@ -114,15 +114,15 @@ def _validated(system: AclSystem, change: s.SshChange) -> s.SshChange:
         raise RequestError(f"an identity needs {IDENTITY_RULE}")
     now_s = system.context.unix_ns() // 10**9
     if change.expires_s and not now_s < change.expires_s <= UNIX_S_MAX:
-        raise RequestError("her expiry must be in the future, in Unix seconds")
+        raise RequestError("the expiry must be in the future, in Unix seconds")
     if change.granted_s < 0:
-        raise RequestError("the time of her account must not be negative")
+        raise RequestError("the time of the account must not be negative")
     if change.auth_method and change.no_sign_in:
-        raise RequestError("she cannot both get an auth method and lose it")
+        raise RequestError("a person cannot both get an auth method and lose it")
     try:
         keys = read_public_keys("\n".join(change.keys)) if change.keys else ()
     except SshKeyError as error:
-        raise RequestError(f"her keys are refused: {error}") from None
+        raise RequestError(f"the keys are refused: {error}") from None
     return replace(change, keys=keys, auth_method=_provider(system, change))
 
 
@@ -185,7 +185,7 @@ async def _identity_of_her_roles(system: AclSystem, name: str) -> str:
     identities = set(map(identity_of, roles)) - {""}
     if roles and len(identities) != 1:
         raise RequestError(
-            f"{name} has the role {' and '.join(roles)}: choose the identity of her keys with -identity"
+            f"{name} has the role {' and '.join(roles)}: choose the identity of the keys with -identity"
         )
     return next(iter(identities), DEFAULT_IDENTITY)
 

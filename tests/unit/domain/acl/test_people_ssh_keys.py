@@ -85,9 +85,9 @@ def test_a_fingerprint_is_that_of_ssh_keygen() -> None:
 
 
 def test_her_commands_have_no_apostrophe_because_openssh_refuses_it() -> None:
-    assert "ssh -J o=neill@example.com@HUB:2222" in command_lines("o'neill@example.com").replace(
-        "'", ""
-    )
+    assert "ssh -J o=neill@example.com@ENTRANCE:2222" in command_lines(
+        "o'neill@example.com"
+    ).replace("'", "")
     assert name_of_ssh_user("O=Neill@example.com") == "o'neill@example.com"
 
 
