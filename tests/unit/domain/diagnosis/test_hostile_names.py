@@ -93,14 +93,22 @@ def test_a_name_with_words_is_quoted_in_every_sentence() -> None:
 
 @pytest.mark.parametrize("is_branch", [False, True])
 @pytest.mark.parametrize("part", [FailedPart.APPLICATION, FailedPart.SIDECAR, FailedPart.NODE])
-def test_a_failing_service_plants_no_command(part: FailedPart, is_branch: bool) -> None:
-    report = SiteReport(down=(DownService(PLANTED, PLANTED, part),))
+@pytest.mark.parametrize("address", ["", PLANTED])
+def test_a_failing_service_plants_no_command(
+    part: FailedPart, is_branch: bool, address: str
+) -> None:
+    report = SiteReport(down=(DownService(PLANTED, PLANTED, part, 1, address),))
     if is_branch:
         report = checked_site_report(report, "dc2")
     [outage] = find_outages({"dc2": report}, lambda _: True, ())
     row = FindingRow.of(outage.finding(lambda *_: True))
-    assert not any(step.commands for step in row.steps)
-    assert b"`" not in msgspec.json.encode((row.reason, row.remedy, [s.what for s in row.steps]))
+    commands = [command for step in row.steps for command in step.commands]
+    ours = {"proconsul status", "systemctl restart proconsul-sidecar@_external"}
+    assert set(commands) <= (ours if part is FailedPart.SIDECAR else set())
+    text = msgspec.json.encode((row.reason, row.remedy, [s.what for s in row.steps])).decode()
+    for command in commands:
+        text = text.replace(f"`{command}`", "")
+    assert "`" not in text
 
 
 def test_a_reason_has_no_code_span_and_no_second_line() -> None:
