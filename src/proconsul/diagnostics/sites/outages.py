@@ -86,7 +86,7 @@ class Outage(NamedTuple):
             state, action = _OF_DEVICE
         elif self.down.address and self.down.part == FailedPart.SIDECAR:
             action = f"run `systemctl restart {SHARED_UNIT}` on"  # The devices share one Envoy.
-        remedy = investigate(action + " " + _PLACE, **names) if action else None
+        remedy = investigate(action + " " + _PLACE, **names) if action else ()
         if remedy and self.down.part == FailedPart.SIDECAR:
             # The report names neither the instance nor its unit, and a device may have its own sidecar.
             remedy += provided(NO_HELP if self.down.address else "you need its unit", _FIND_UNIT)
@@ -106,7 +106,7 @@ class Outage(NamedTuple):
             datacenter=site,
             node=node,
             service=self.service,
-            remedy=remedy,
+            remedy=remedy or None,
         )
 
 
