@@ -8,6 +8,7 @@ No entry crosses the WAN until somebody reads it. Shared data changes only in th
 could not verify what a branch reports. A promotion moves no entries.
 """
 
+import re
 from collections.abc import Iterable
 
 from proconsul.diagnostics.sites.history.routine import is_repeated_enrolment, with_routine
@@ -117,4 +118,23 @@ def _summary(row: c.RecordedChange) -> str:
         return f"{row.details} the {row.kind} {row.name}"
     else:
         predicate = _PREDICATES.get(row.action, f"called {row.action}")
-    return f"{predicate}: {row.details}" if row.details else predicate
+    return f"{predicate}: {_readable(row.details)}" if row.details else predicate
+
+
+def _readable(details: str) -> str:
+    """Rewrites the stored fields that are spelled as in Python: Unix times, addresses and flags."""
+
+    def time(match: re.Match[str]) -> str:
+        return f"expires={rfc3339(int(match[1]))}"
+
+    def address(match: re.Match[str]) -> str:
+        host, port = match.groups()
+        return f"address=[{host}]:{port}" if ":" in host else f"address={host}:{port}"
+
+    def flags(match: re.Match[str]) -> str:
+        names = (field.removesuffix("=True").removeprefix("is_") for field in match[0].split())
+        return f"({', '.join(names).replace('_', ' ')})"
+
+    details = re.sub(r"(?<!\S)expires_s=([1-9][0-9]{0,10})(?!\S)", time, details)
+    details = re.sub(r"(?<!\S)address=\[([0-9a-f.:]+), ([0-9]+)\](?!\S)", address, details)
+    return re.sub(r"(?<!\S)[a-z_]+=True(?: [a-z_]+=True)*(?!\S)", flags, details)

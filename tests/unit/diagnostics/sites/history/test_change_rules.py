@@ -12,11 +12,12 @@ from hypothesis import strategies as st
 from proconsul.app.server import Server
 from proconsul.audit.differences import difference
 from proconsul.diagnostics.sites.history import keeper, observing
+from proconsul.diagnostics.sites.history.change_reading import change_entries
 from proconsul.diagnostics.sites.history.change_store import ChangeStore
 from proconsul.diagnostics.sites.history.describing import CONCURRENT, redacted
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.acl.authorizer import NOBODY
+from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY
 from proconsul.domain.acl.people import description_of
 from proconsul.domain.diagnosis import changes as c
 from proconsul.domain.diagnosis.history import HistoryRequest
@@ -42,6 +43,25 @@ def change(at_ns: int, author: str, pool: str = c.CONFIGURATION) -> c.RecordedCh
 async def recorded(server: Server, action: str) -> list[c.ChangeEntry]:
     report = await server.call(m.FEDERATION_FINDING_HISTORY, HistoryRequest(token=MASTER))
     return [row for row in report.changes if row.action == action]
+
+
+@pytest.mark.parametrize(
+    ("stored", "shown"),
+    [
+        ("person=carl expires_s=1901232000", "person=carl expires=2030-04-01T00:00:00Z"),
+        ("identities=[contractor] only_new=True", "identities=[contractor] (only new)"),
+        ("branch=True outbound_only=True uses=1", "(branch, outbound only) uses=1"),
+        ("node=box address=[192.0.2.1, 8301]", "node=box address=192.0.2.1:8301"),
+        ("address=[2001:db8::1, 8301]", "address=[2001:db8::1]:8301"),
+        ("name=a=True expires_s=9999999999999", "name=a=True expires_s=9999999999999"),
+    ],
+)
+def test_a_summary_spells_times_flags_and_addresses_for_people(stored: str, shown: str) -> None:
+    row = c.RecordedChange(
+        1, 0, c.CONFIGURATION, c.ChangeAuthor(), c.COMMIT, "success", details=stored
+    )
+    (entry,) = change_entries([row], EVERYTHING)
+    assert entry.summary == f"changed the membership: {shown}"
 
 
 def test_each_write_that_controls_access_is_recorded_or_listed_here() -> None:
