@@ -1,10 +1,10 @@
-"""Finds the names that a write adds to intentions or as backends, and that no service has.
+"""Finds the names that a write adds to intentions or routing, and that no service or peer has.
 
 It looks up only names that the token may read, and asks other datacenters only for those that ours lacks.
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -12,6 +12,7 @@ from proconsul.diagnostics.client import FAILURES
 from proconsul.diagnostics.inventory.client import PING_S, InventoryClient
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
+from proconsul.domain.errors import DisabledError
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
 from proconsul.domain.mesh.edge.binding import RouteEntry, backends_of
@@ -19,6 +20,7 @@ from proconsul.domain.mesh.intentions.added_names import added_destination, adde
 from proconsul.domain.mesh.intentions.dotted_names import DottedName
 from proconsul.domain.mesh.intentions.types import DENY, WILDCARD, Intention
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.domain.review.types import UNMATCHED, Remark, Review
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
@@ -79,7 +81,7 @@ async def backend_remarks(
     authorizer: Authorizer,
     changed: Mapping[EntryKey, c.ConfigEntry | None],
 ) -> list[Remark]:
-    """Warns of the services to which the changed entries newly send calls, and that do not exist.
+    """Warns of the services that the changed entries newly call or let fail over, and that do not exist.
 
     A name with a router, a splitter or a resolver of its own needs no instances.
     """
@@ -88,22 +90,26 @@ async def backend_remarks(
     def has_chain(name: str) -> bool:
         return any(changed.get(entry_key(kind, name), stored(kind, name)) for kind in c.CHAIN_KINDS)
 
-    added = set[str]()
+    effects: dict[str, str] = {}
     for key, entry in changed.items():
-        added |= _backends(entry) - _backends(stored(*key))
-    names = {name for name in added if not has_chain(name)}
+        before = stored(*key)
+        for name in _backends(entry) - _backends(before):
+            effects[name] = "the calls that go there will fail"
+        if isinstance(entry, c.ServiceFailoverConfigEntry) and before is None:
+            effects.setdefault(entry.name, "this failover applies only to one that is added later")
+    names = {name for name in effects if name != WILDCARD and not has_chain(name)}
     missing, where = await _find_missing(context, client, authorizer, names)
     texts = (
-        f"No service {go_quote(name)} is registered {where}, so the calls that go there will fail."
+        f"No service {go_quote(name)} is registered {where}, so {effects[name]}."
         for name in sorted(missing)
     )
     return [Remark(UNMATCHED, text, is_warning=True) for text in texts]
 
 
-def peer_remarks(
+def export_remarks(
     context: ServerContext, authorizer: Authorizer, changed: Mapping[EntryKey, c.ConfigEntry | None]
 ) -> Iterator[Remark]:
-    """Warns of exports to unknown peers. Other entries may name a peer of any datacenter."""
+    """Warns of exports to peers that our datacenter does not have."""
     for entry in changed.values():
         if isinstance(entry, c.ExportedServicesConfigEntry) and authorizer.peering_read():
             peers = {to.peer for row in entry.services or () for to in row.consumers or ()}
@@ -114,6 +120,51 @@ def peer_remarks(
                         " only to one that is added later."
                     )
                     yield Remark(UNMATCHED, text, is_warning=True)
+
+
+async def peer_remarks(
+    context: ServerContext,
+    client: InventoryClient,
+    authorizer: Authorizer,
+    changed: Mapping[EntryKey, c.ConfigEntry | None],
+) -> list[Remark]:
+    """Warns of the peers that intentions and resolvers newly name, and that no datacenter has.
+
+    These entries may name a peer of any datacenter, so there is no warning unless all have responded.
+    """
+    stored = context.store.config_entries.find
+    added = set[str]()
+    for key, entry in changed.items():
+        added |= _peers(entry) - _peers(stored(*key))
+    absent = {peer for peer in added if context.store.peerings.get(peer).value is None}
+    if not (absent and authorizer.peering_read()):
+        return []
+
+    async def peers_of(datacenter: str) -> list[str]:
+        try:
+            listed = await client.call(methods.PEERING_LIST, PeeringQuery(datacenter=datacenter))
+        except DisabledError:
+            return []
+        return [row.name for row in listed.peerings or ()]
+
+    known, silent = await _names_elsewhere(context, client, peers_of)
+    texts = (
+        f"No datacenter has a peer {go_quote(peer)}, so that name matches only one that is added later."
+        for peer in sorted(absent)
+        if not silent and go_lower(peer) not in known
+    )
+    return [Remark(UNMATCHED, text, is_warning=True) for text in texts]
+
+
+def _peers(entry: c.ConfigEntry | None) -> set[str]:
+    """Returns the peers that the sources of intentions or the targets of a resolver name."""
+    if isinstance(entry, c.ServiceIntentionsConfigEntry):
+        return {source.peer for source in entry.sources or () if source.peer}
+    if isinstance(entry, c.ServiceResolverConfigEntry):
+        failovers = (entry.failover or {}).values()
+        targets = [entry.redirect, *(to for row in failovers for to in row.alternatives())]
+        return {target.peer for target in targets if target and target.peer}
+    return set()
 
 
 def _backends(entry: c.ConfigEntry | None) -> set[str]:
@@ -133,7 +184,15 @@ async def _find_missing(
     """Returns the readable names that no service has, and a phrase for where it has looked."""
     readable = filter(authorizer.service_read, names)
     absent = {name for name in readable if not _is_known_here(context, name)}
-    registered, silent = await _registered_elsewhere(context, client) if absent else (set(), [])
+
+    async def services_of(datacenter: str) -> list[str]:
+        request = DCSpecificRequest(datacenter=datacenter)
+        listed = (await client.call(methods.CATALOG_LIST_SERVICES, request)).services or ()
+        return [*listed, *(go_lower(name).removesuffix(SIDECAR_SUFFIX) for name in listed)]
+
+    registered, silent = (
+        await _names_elsewhere(context, client, services_of) if absent else (set(), [])
+    )
     where = "in a datacenter that has responded" if silent else "in any datacenter"
     return {name for name in absent if go_lower(name) not in registered}, where
 
@@ -153,17 +212,15 @@ def _is_known_here(context: ServerContext, name: str) -> bool:
     )
 
 
-async def _registered_elsewhere(
-    context: ServerContext, client: InventoryClient
+async def _names_elsewhere(
+    context: ServerContext, client: InventoryClient, fetch: Callable[[str], Awaitable[list[str]]]
 ) -> tuple[set[str], list[str]]:
-    """Returns the services of the other datacenters in lower case, and the datacenters that stay silent."""
+    """Returns what `fetch` finds in the other datacenters, in lower case, and those that stay silent."""
     silent = set(context.groups.sites()) - {context.datacenter}
     names = set[str]()
 
     async def collect(datacenter: str) -> None:
-        request = DCSpecificRequest(datacenter=datacenter)
-        for name in (await client.call(methods.CATALOG_LIST_SERVICES, request)).services or ():
-            names.update((go_lower(name), go_lower(name).removesuffix(SIDECAR_SUFFIX)))
+        names.update(map(go_lower, await fetch(datacenter)))
         silent.discard(datacenter)
 
     if silent:

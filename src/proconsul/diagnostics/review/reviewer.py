@@ -12,6 +12,7 @@ from proconsul.diagnostics.review.edge import edge_remarks
 from proconsul.diagnostics.review.names import (
     AddedName,
     backend_remarks,
+    export_remarks,
     names_in_entry,
     names_in_intention,
     peer_remarks,
@@ -73,7 +74,8 @@ async def review(context: ServerContext, request: ReviewRequest, authorizer: Aut
         *trial.remarks,
         *of_names.remarks,
         *await backend_remarks(context, client, authorizer, trial.changed),
-        *peer_remarks(context, authorizer, trial.changed),
+        *export_remarks(context, authorizer, trial.changed),
+        *await peer_remarks(context, client, authorizer, trial.changed),
         *trial.remarks_on_sites(),
         *trial.remarks_on_devices(),
         *await run_steps(

@@ -10,9 +10,10 @@ from proconsul.diagnostics.review.endpoint import reviews
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import PolicyRules, Resource, Rule
 from proconsul.domain.catalog.types import NodeService, RegisterRequest
-from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
+from proconsul.domain.errors import PeeringDisabledError, PermissionDeniedError, UnknownMethodError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering import types as p
+from proconsul.domain.peering.requests import IndexedPeerings
 from proconsul.domain.review import types as r
 from proconsul.interfaces.http.review import decode_review
 from proconsul.rpc import methods
@@ -217,6 +218,65 @@ def test_an_export_to_an_unknown_peer_is_a_warning_for_a_reader_of_peerings() ->
     assert not is_warned(Authorizer(PolicyRules(mesh="write"), default_allow=False))
     peering = p.Peering("11111111-1111-1111-1111-111111111111", "acme")
     run_blocking(server.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(peering)))
+    assert not is_warned()
+
+
+def test_a_new_failover_for_a_service_that_is_registered_nowhere_is_a_warning() -> None:
+    def warnings(server: Server, name: str) -> list[str]:
+        return texts(review(server, {"Entry": failover | {"Name": name}}), r.UNMATCHED)
+
+    failover = {"Kind": "service-failover", "Name": "crat", "Mode": "nearest"}
+    server = registered(reviewer(), "cart")
+    (warning,) = warnings(server, "crat")
+    assert 'No service "crat" is' in warning
+    assert warnings(server, "cart") == warnings(server, "*") == []
+    assert warnings(reviewer(failover), "crat") == []
+
+
+@pytest.mark.parametrize(
+    "written",
+    [
+        entry(WEB | {"Peer": "acme"}),
+        TO_CART | {"Redirect": {"Service": "cart", "Peer": "acme"}},
+        {
+            "Kind": "service-resolver",
+            "Name": "shop",
+            "Failover": {"*": {"Targets": [{"Peer": "acme"}]}},
+        },
+    ],
+)
+def test_a_new_peer_is_a_warning_only_if_no_datacenter_has_it(
+    written: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def call(method: Any, request: Any) -> Any:
+        if method is methods.CATALOG_LIST_DATACENTERS:
+            return ["dc1", "dc2"]
+        if method is methods.STATUS_LEADER:
+            return "192.0.2.2:8300"
+        if method is not methods.PEERING_LIST:
+            raise UnknownMethodError(method.name)
+        if isinstance(in_dc2, Exception):
+            raise in_dc2
+        return IndexedPeerings(peerings=[p.Peering(name=in_dc2)])
+
+    def is_warned(token: Authorizer | None = None) -> bool:
+        remarks = review(server, {"Entry": written}, token=token).remarks
+        return any('has a peer "acme"' in row.text and row.is_warning for row in remarks)
+
+    server = primary(branches=())
+    server.serve(reviews(server))
+    monkeypatch.setattr(server, "call", call)
+    in_dc2: str | Exception = "other"
+    assert is_warned()
+    rules = PolicyRules(prefix={Resource.SERVICE: (Rule("", "write", "write"),)})
+    assert not is_warned(Authorizer(rules, default_allow=False))
+    in_dc2 = "acme"
+    assert not is_warned()
+    in_dc2 = TimeoutError()
+    assert not is_warned()
+    in_dc2 = PeeringDisabledError()
+    assert is_warned()
+    server.write(written)
     assert not is_warned()
 
 
