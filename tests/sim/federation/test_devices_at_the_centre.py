@@ -8,6 +8,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.enrolment.devices import assignment as assignments
 from tests.sim.federation.layouts import (
     hub_and_branch,
+    member_and_branch,
     one_server,
     server_and_client,
     starts_from,
@@ -308,3 +309,18 @@ def test_a_new_leaf_does_not_make_the_servers_evaluate_all_devices(
     assert gets_leaf(c1, "hmi-sidecar-proxy")
     federation.sleep(ARRIVED_S)
     assert not evaluate.called
+
+
+@pytest.mark.ci
+@starts_from(member_and_branch)
+def test_the_list_of_services_says_which_sites_are_branches(federation: Federation) -> None:
+    for machine in ("s1", "c1", "t1", "u1"):
+        listing = federation[machine].get("/v1/internal/federation/services")
+        assert listing["Branches"] == ["dc3"], machine
+
+
+@pytest.mark.ci
+@starts_from(member_and_branch)
+def test_a_misspelt_peer_is_reported_beside_a_branch(federation: Federation) -> None:
+    output = federation["s1"].try_run("intention create -dry-run peer:amce/web plc").output
+    assert 'No datacenter has a peer "amce"' in output

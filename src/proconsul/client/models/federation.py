@@ -251,6 +251,7 @@ class FederatedServices(Model):
 
     datacenters: list[models.Contact] = json_field("Datacenters")
     services: list[models.ServiceRow] = json_field("Services")
+    branches: list[str] = json_field("Branches")
 
 
 class FederationState(Model):

@@ -67,6 +67,13 @@ class InventoryClient:
             or ()
         )
 
+    async def branch_names(self) -> frozenset[str]:
+        """Returns the branches that our servers know. Raises one of `FAILURES`."""
+        gateways = await self.call(
+            methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest(), PING_S
+        )
+        return frozenset(gateways.branches or ())
+
     async def last_known(self, about: str = "") -> LastKnown:
         """Returns what a server of our datacenter remembers of another; nothing if it cannot be asked."""
         return (await self._client.last_known(about, PING_S)).value or LastKnown()
@@ -151,10 +158,7 @@ class InventoryClient:
                 names = await self.call(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest())
                 self.unasked = frozenset(names or ()).difference(asked)
                 return
-            gateways = await self.call(
-                methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest(), PING_S
-            )
-            self.branches = frozenset(gateways.branches or ())
+            self.branches = await self.branch_names()
 
     def _note_failure(self, datacenter: str, what: str, error: Exception) -> None:
         finding = listing_cause(error).found(

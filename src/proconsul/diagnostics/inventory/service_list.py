@@ -58,6 +58,7 @@ class Listing(NamedTuple):
     version: int
     datacenters: list[Contact]
     services: list[ServiceRow]
+    branches: tuple[str, ...] = ()
 
 
 class FederatedServices(GoStruct, frozen=True):
@@ -65,6 +66,7 @@ class FederatedServices(GoStruct, frozen=True):
 
     datacenters: list[Contact]
     services: list[ServiceRow]
+    branches: tuple[str, ...] = ()
 
 
 class ServiceLists:
@@ -114,6 +116,7 @@ class _List:
         self._read: dict[str, dict[str, ServiceRow]] = {}
         """The rows that each datacenter itself gave last. They are newer than the servers' lists of names."""
         self._heard: dict[str, datetime] = {}
+        self._branches = frozenset[str]()
         # Starting from the clock keeps the versions of an earlier list from being used again.
         self._version = time.time_ns() // 1000
         self._changed = Signal()
@@ -137,8 +140,9 @@ class _List:
         names = sorted(self._contacts)
         version = self._version
         contacts = [self._contacts[name] for name in names]
+        branches = tuple(name for name in names if name in self._branches)
         rows = await compute(merge, [self._rows.get(name, {}) for name in names])
-        return Listing(version, contacts, rows)
+        return Listing(version, contacts, rows, branches)
 
     async def follow_while_used(self, scope: TaskScope) -> None:
         """Keeps one task in `scope` for each datacenter, as they join and leave."""
@@ -151,6 +155,8 @@ class _List:
                 # After a restart during an outage, only the history knows the missing datacenter.
                 known = await self._client.last_known()
                 names = {*listed, *known.last_seen} or names
+            if known.topology:  # Consul has neither a topology nor branches.
+                await self._refresh_branches()
             for name in names - tasks.keys():
                 self._contacts[name] = Contact(name)
                 tasks[name] = scope.spawn(name, self._follow(name, is_away=known.is_away(name)))
@@ -161,6 +167,12 @@ class _List:
                 self._read.pop(name, None)
                 self._announce()
             await asyncio.sleep(PING_S)
+
+    async def _refresh_branches(self) -> None:
+        with suppress(*FAILURES):
+            if (branches := await self._client.branch_names()) != self._branches:
+                self._branches = branches
+                self._announce()
 
     async def _follow(self, name: str, *, is_away: bool) -> None:
         index = size = 0

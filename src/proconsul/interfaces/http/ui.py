@@ -121,7 +121,9 @@ async def services_everywhere(api: HttpApi, req: ApiRequest) -> Response:
     # The token may have lost permissions during the wait.
     if (present := await api.agent.access.authorizer(token)) is not authorizer:
         listing = await api.service_lists.get(token, present, 0, 0)
-    tree = report_as_rows(FederatedServices(listing.datacenters, listing.services))
+    tree = report_as_rows(
+        FederatedServices(listing.datacenters, listing.services, listing.branches)
+    )
     return api.json(req, tree, b"X-Consul-Index: %d\r\n" % listing.version)
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,6 +20,7 @@ from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.history import LastKnown
+from proconsul.domain.federation.topology import Topology
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
@@ -36,6 +38,7 @@ class Servers:
     def __init__(self, scope: TaskScope) -> None:
         self.states = {"dc1": "passing", "dc2": "passing"}
         self.silent = ""
+        self.branches: list[str] = []
         self.changed = Signal()
         self.lists = ServiceLists("dc1", self._rpc, scope)
         self._seen = 0
@@ -44,7 +47,9 @@ class Servers:
         if method == methods.CATALOG_LIST_DATACENTERS:
             return list(self.states)
         if method == methods.FEDERATION_LAST_KNOWN:
-            return LastKnown({"dc2": 1e9}, ["old"])
+            return LastKnown({"dc2": 1e9}, ["old"], topology=Topology())
+        if method == methods.FEDERATION_STATE_LIST_MESH_GATEWAYS:
+            return SimpleNamespace(branches=self.branches)
         if request.datacenter == self.silent:
             await asyncio.Event().wait()
         if request.min_query_index:
@@ -96,6 +101,14 @@ async def test_a_silent_datacenter_delays_nothing_and_its_services_become_unknow
         listing = await servers.next()
         assert listing.datacenters[1].last_contact is not None
         assert listing.services == [ServiceRow("api", "", False, [], {"dc1": (1, 0, 0)}, ("dc2",))]
+
+
+async def test_the_list_says_which_datacenter_has_become_a_branch() -> None:
+    async with TaskScope("test") as scope:
+        servers = Servers(scope)
+        assert (await servers.next()).branches == ()
+        servers.branches = ["dc2"]
+        assert (await servers.next()).branches == ("dc2",)
 
 
 async def test_the_agent_stops_following_when_there_are_no_requests() -> None:

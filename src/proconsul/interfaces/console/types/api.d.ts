@@ -525,6 +525,7 @@ export interface Exposure {
 export interface FederatedServices {
   Datacenters: Contact[];
   Services: ServiceRow[];
+  Branches: string[];
 }
 
 export interface Finding {
