@@ -9,6 +9,7 @@ import pytest
 from playwright.sync_api import Browser, Locator, Route, expect
 
 from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.domain.enrolment.devices import DECLARED_META
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, World, WorldSpec, running_world
 from tests.e2e.console_browser import Console, chromium, tab
@@ -393,6 +394,15 @@ def test_shared_keys_say_where_they_are_deleted_and_their_copies_offer_no_change
     expect(console.page.get_by_label("Value")).not_to_be_editable()
     for verb in "Save", "Delete", "Lock", "New key":
         expect(buttons(console, verb)).to_have_count(0)
+    console.visit("keys")
+    console.press("New key")
+    for key in "menus/lunch/salad", "/menus/lunch/salad":
+        console.fill(Key="menus/dinner/salad")
+        expect(buttons(console, "Save")).to_be_enabled()
+        console.fill(Key=key)
+        console.shows("read-only copy of those in dc1")
+        expect(buttons(console, "Save")).to_be_disabled()
+    console.discard()
     for address, verb in ("key=menus/lunch/soup", "Delete"), ("folder=menus/", "Delete folder"):
         console.visit(f"keys?dc=dc1&{address}")
         console.press(verb)
@@ -517,6 +527,96 @@ def test_a_form_that_is_being_sent_takes_neither_input_nor_a_second_save(
 
 
 @pytest.mark.nightly
+def register(api: Api, service: str, meta: dict[str, str]) -> None:
+    node = {"Node": f"{service}-host", "Address": "192.0.2.9"}
+    api.put("/v1/catalog/register", node | {"Service": {"Service": service, "Meta": meta}})
+
+
+def opens_intention(console: Console, service: str) -> Locator:
+    """Opens the dialog on the page of a service, and returns its field for the destination."""
+    console.visit(f"services?service={service}")
+    console.shows(f"{service}-host")
+    console.press("New intention")
+    return console.page.get_by_role("textbox", name="Destination")
+
+
+def test_an_intention_for_a_device_names_its_site_and_its_message_spares_the_menu(
+    console: Console, primary: Api, secondary: Api
+) -> None:
+    register(secondary, "hmi", DECLARED_META)
+    expect(opens_intention(console, "hmi")).to_have_value("dc:dc2/hmi")
+    console.shows("It applies to hmi only in dc2.")
+    console.submit("Save", Source="scada")
+    [saved] = [row for row in primary.get("/v1/connect/intentions") if row["SourceName"] == "scada"]
+    assert saved["DestinationDatacenter"] == "dc2"
+    console.shows("scada → dc:dc2/hmi. It applies to hmi only in dc2.")
+    message, menu = (console.page.locator(name).bounding_box() for name in (".message", ".side"))
+    assert message
+    assert menu
+    assert message["x"] >= menu["x"] + menu["width"]
+
+
+@pytest.mark.parametrize(
+    ("branches", "destination", "scope"),
+    [([], "till", "in every site"), (["dc2"], "dc:dc2/till", "only in dc2")],
+)
+def test_an_intention_for_a_service_names_its_site_in_a_branch(
+    console: Console, secondary: Api, branches: list[str], destination: str, scope: str
+) -> None:
+    register(secondary, "till", {})
+    row = {
+        "Name": "till",
+        "Tags": [],
+        "Instances": {"dc2": [1, 0, 0]},
+        "Unknown": [],
+        "Drained": {},
+    }
+    listing = {
+        "Datacenters": [{"Name": "dc2", "Status": "ok"}],
+        "Services": [row],
+        "Branches": branches,
+    }
+    console.page.route(
+        "**/internal/federation/services*", lambda route: route.fulfill(json=listing)
+    )
+    expect(opens_intention(console, "till")).to_have_value(destination)
+    console.shows(f"It applies to till {scope}")
+
+
+def test_signing_in_begins_in_the_field_for_the_token(browser: Browser, url: str) -> None:
+    with tab(browser, url) as console:
+        console.visit("services")
+        expect(console.page.get_by_label("Secret ID")).to_be_focused()
+
+
+def test_a_connection_shows_its_reason_and_its_whole_port(console: Console) -> None:
+    row = {
+        "Began": "2027-01-10T05:22:25Z",
+        "Ended": "2027-01-10T05:22:26Z",
+        "Person": "carl",
+        "Target": "large-printer.factory1:9100",
+        "Outcome": "refused",
+        "Reason": "no intention allows contractor to call printer",
+        "BytesSent": 0,
+        "BytesReceived": 0,
+        "Address": "192.168.100.104:33562",
+    }
+    report = {"Connections": [row], "Gaps": [], "Entrances": [], "Note": ""}
+    console.page.route("**/entrance/connections*", lambda route: route.fulfill(json=report))
+    console.visit("connections")
+    expect(console.row("carl")).to_contain_text("no intention allows contractor")
+    lines_of_port = """cell => {
+        const range = new Range(), text = cell.lastChild;
+        range.setStart(text, text.length - 4);
+        range.setEnd(text, text.length);
+        return range.getClientRects().length;
+    }"""
+    target = console.page.get_by_title("large-printer.factory1:9100")
+    for width in range(1100, 1400, 10):
+        console.resize({"width": width, "height": 860})
+        assert target.evaluate(lines_of_port) == 1
+
+
 def test_a_misspelt_condition_does_not_widen_an_intention(console: Console, primary: Api) -> None:
     console.expected_400.add("internal/config/review")
     primary.put("/v1/config", {"Kind": "service-defaults", "Name": "vault", "Protocol": "http"})

@@ -20,6 +20,7 @@ import { forgetUnsaved, markUnsaved } from "./unsaved.js";
  * @property {string} title
  * @property {(typed: Typed) => View} content
  * @property {(fields: Record<string, string>, typed: Typed) => Promise<string>} submit Returns what was done, or throws.
+ * @property {(typed: Typed) => boolean} [isRefused] While it is true, the button is disabled. `content` says why.
  * @property {string} [verb] The label of the button. It is "Save" by default.
  * @property {string} [exit] The label of the button that closes it. It is "Cancel" by default, and "" omits it.
  * @property {string} [rights] The rules that `submit` needs.
@@ -203,7 +204,8 @@ function dialog(state) {
         <footer class="tools">
           ${state.isBusy && html`<span class="muted" role="status">${SENDING}</span>`}
           ${form.exit !== "" && exit}
-          <button class=${form.destroys ? "danger" : "primary"} aria-disabled=${state.isBusy}>
+          <button class=${form.destroys ? "danger" : "primary"} aria-disabled=${state.isBusy}
+            disabled=${form.isRefused?.(state.typed)}>
             ${form.verb ?? "Save"}
           </button>
         </footer>

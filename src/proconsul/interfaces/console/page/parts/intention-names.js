@@ -17,6 +17,17 @@ export function destinationOf({ DestinationName = "", DestinationDatacenter, Des
 }
 
 /**
+ * Says in which sites an intention with this destination applies.
+ * @param {string} destination
+ */
+export function scopeOf(destination) {
+  const { site, name } = splitSide(destination);
+  const services = name === "*" ? "all services" : name;
+  if (!site) return `It applies to ${services} in every site, including branches.`;
+  return `It applies to ${services} only in ${destination.startsWith("group:") ? `the group ${site}` : site}.`;
+}
+
+/**
  * Splits a side into its service and its datacenter or group, which may be empty.
  * @param {string} side
  */

@@ -107,6 +107,14 @@ export function prose(text) {
 }
 
 /**
+ * Lets an address or a list of ports wrap between its parts, so that no number is cut in two.
+ * @param {string} text
+ */
+export function withWholePorts(text) {
+  return text.split(/(?=:\d+$)|(?<=,)/).map((part, at) => [at > 0 && html`<wbr />`, part]);
+}
+
+/**
  * Shows the likeliest step of a remedy, and folds the others.
  * @param {Advice[] | undefined} steps Neighbours with the same condition form one alternative.
  */

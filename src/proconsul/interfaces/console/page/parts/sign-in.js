@@ -44,7 +44,7 @@ export function askForToken() {
         If it is lost, run <code>proconsul acl recover</code> on a server.
         For a colleague, <code>proconsul acl viewer NAME</code> prints a read-only token.</p>
       <label class="field">Secret ID
-        <input name="token" type="password" required pattern="[ -~]+" autocomplete="off" />
+        <input name="token" type="password" required pattern="[ -~]+" autocomplete="off" autofocus />
       </label>
       <p>${button("Use an auth method", askForJwt)}</p>`,
     submit: ({ token }) => signIn(token.trim()),

@@ -8,7 +8,7 @@ import { choose, parameter } from "../lib/route.js";
 import { button, submitted, textField } from "../parts/controls.js";
 import { announce, explained } from "../parts/dialog.js";
 import { status } from "../parts/icons.js";
-import { card, heading, note, notice } from "../parts/layout.js";
+import { card, heading, note, notice, prose, withWholePorts } from "../parts/layout.js";
 import { ACL_READ, OPERATOR_READ } from "../parts/reads.js";
 import { answered } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -88,18 +88,19 @@ function connectionTable(rows) {
     "Connections",
     rows,
     [
-      { name: "Began (UTC)", width: "min(170px, 26vw)", cell: (row) => moment(row.Began) },
-      { name: "Ended", kind: "wide", width: "170px", cell: (row) => (row.Ended ? moment(row.Ended) : row.End) },
+      { name: "Began (UTC)", width: "clamp(100px, 12.5vw, 170px)", cell: (row) => moment(row.Began) },
+      { name: "Ended", kind: "wide", width: "90px", cell: end },
       {
         name: "Person",
         cell: (row) => titled(row.Person, `${row.Person} as ${row.Identity}, with the key ${row.Key}`),
       },
       { name: "Target", cell: (row) => titled(row.Target) },
-      { name: "Outcome", width: "min(120px, 27vw)", cell: outcome },
-      { name: "Sent / received", kind: "wide", width: "150px", cell: sizes },
+      { name: "Outcome", width: "max(110px, 18vw)", cell: outcome },
+      { name: "Sent / received", kind: "wide", width: "120px", cell: sizes },
       {
         name: "From",
         kind: "wide",
+        width: "clamp(100px, 10.5vw, 180px)",
         cell: (row) => titled(row.Address, `${row.Address}, through ${row.Datacenter}/${row.Entrance}`),
       },
     ],
@@ -107,9 +108,17 @@ function connectionTable(rows) {
   );
 }
 
+/** Leaves out the date if it is that of the beginning. @param {ConnectionEntry} row */
+function end({ Began, Ended, End }) {
+  if (!Ended) return End;
+  const [day, time] = moment(Ended).split(" ");
+  return titled(Began.startsWith(day) ? time : moment(Ended), moment(Ended));
+}
+
 /** @param {ConnectionEntry} row */
 function outcome({ Outcome, Reason }) {
-  return html`<span title=${Reason}>${status(TONES[Outcome] ?? "unknown", Outcome || "unknown")}</span>`;
+  const state = status(TONES[Outcome] ?? "unknown", Outcome || "unknown");
+  return html`<span title=${Reason}>${state}${Reason && [" (", prose(Reason), ")"]}</span>`;
 }
 
 /** @param {ConnectionEntry} row */
@@ -149,7 +158,7 @@ async function download(format) {
 
 /** @param {string} text */
 function titled(text, title = text) {
-  return html`<span title=${title}>${text}</span>`;
+  return html`<span title=${title}>${withWholePorts(text)}</span>`;
 }
 
 /** @param {string} time RFC 3339 in UTC */

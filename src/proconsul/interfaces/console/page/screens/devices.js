@@ -6,7 +6,7 @@ import { poll } from "../lib/live.js";
 import { link, parameter } from "../lib/route.js";
 import { picker, searchBox, searched } from "../parts/controls.js";
 import { status } from "../parts/icons.js";
-import { anchor, heading, note, prose, shortcut } from "../parts/layout.js";
+import { anchor, heading, note, prose, shortcut, withWholePorts } from "../parts/layout.js";
 import { OPERATOR_READ } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -50,7 +50,7 @@ function overview({ Datacenter, Devices, Networks, Sites }) {
       ${table("Devices", rows, [
         { name: "Device", width: "20%", cell: (row) => nameCell(row, Datacenter) },
         { name: "Address", kind: "wide", width: "15%", cell: (row) => html`<span class="mono">${row.Address}</span>` },
-        { name: "Ports", kind: "wide", width: "12%", cell: (row) => row.Ports },
+        { name: "Ports", kind: "wide", width: "12%", cell: (row) => withWholePorts(row.Ports) },
         { name: "Machines", kind: "wide", width: "12%", cell: (row) => row.Nodes.join(", ") },
         { name: "State", width: "120px", cell: (row) => status(TONES[row.State] ?? "unknown", title(row.State)) },
         { name: "Reason", cell: (row) => prose(row.Reason) },

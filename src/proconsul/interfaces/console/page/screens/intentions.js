@@ -9,7 +9,7 @@ import { link } from "../lib/route.js";
 import { button, codeField, searchBox, searched, selectField, textField } from "../parts/controls.js";
 import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { status, toneOf } from "../parts/icons.js";
-import { destinationOf, sourceOf, splitSide } from "../parts/intention-names.js";
+import { destinationOf, scopeOf, sourceOf, splitSide } from "../parts/intention-names.js";
 import { anchor, heading } from "../parts/layout.js";
 import { may, mayAny, primary } from "../parts/permissions.js";
 import { intentionsFeed } from "../parts/reads.js";
@@ -142,10 +142,15 @@ export function editIntention(intention) {
   openDialog({
     title: intention.ModifyIndex ? "Edit the intention" : "New intention",
     rights: WRITE,
-    content: ({ Action: action = stored, Permissions: rules = permissions }) => html`
+    content: ({
+      Action: action = stored,
+      Permissions: rules = permissions,
+      DestinationName = sides.DestinationName,
+    }) => html`
       ${hasFixedSides && html`<p>${sides.SourceName} → ${sides.DestinationName}</p>`}
       ${!hasFixedSides && textField("Source", "SourceName", sides.SourceName, side("branches:web"))}
       ${!hasFixedSides && textField("Destination", "DestinationName", sides.DestinationName, side("group:NAME/web"))}
+      ${DestinationName && html`<p>${scopeOf(DestinationName)}</p>`}
       ${selectField("Action", "Action", ACTIONS, action)}
       ${!action && codeField("Permissions, as JSON", "Permissions", rules, 8)}
       ${action !== "allow" && html`<p>${SPARED}</p>`}
@@ -165,7 +170,8 @@ export function editIntention(intention) {
         Intention: { ...changed, ID: intention.ID },
       });
       await save(intention, changed);
-      return [`Saved the intention ${changed.SourceName} → ${changed.DestinationName}.`, ...remarks].join(" ");
+      const saved = `Saved the intention ${changed.SourceName} → ${changed.DestinationName}.`;
+      return [saved, scopeOf(changed.DestinationName), ...remarks].join(" ");
     },
   });
 }

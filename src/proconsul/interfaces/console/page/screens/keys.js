@@ -111,18 +111,25 @@ function removeFolder(folder, dc) {
 
 /** @param {string} folder @param {string} dc */
 function createKey(folder, dc) {
+  // `kv get /app` reads the key `app`. Only the API can create a folder that begins with a slash.
+  const keyOf = (/** @type {string} */ typed) => (folder.startsWith("/") ? typed : typed.replace(/^\//, ""));
+  /** @param {string} typed */
+  function sharingOf(typed) {
+    const parent = keyOf(typed).replace(/[^/]*$/, "");
+    return parent ? sharingFeed(parent, dc).value : undefined;
+  }
   openDialog({
     title: `New key in ${dc}`,
     content: ({ key = folder }) => [
       textField("Key", "key", folder, { required: true }),
-      key.includes("/") && sharingNotice(sharingFeed(key.slice(0, key.lastIndexOf("/") + 1), dc).value),
+      sharingNotice(sharingOf(key)),
       codeField("Value", "value"),
       selectField("Encoding", "encoding", ENCODINGS),
     ],
+    isRefused: ({ key = folder }) => Boolean(sharingOf(key)?.ReadOnly),
     rights: "`key:write`",
     async submit({ key: typed, value, encoding }) {
-      // `kv get /app` reads the key `app`. Only the API can create a folder that begins with a slash.
-      const key = folder.startsWith("/") ? typed : typed.replace(/^\//, "");
+      const key = keyOf(typed);
       await writeKey(absent(key), dc, value, encoding === "base64" ? encoding : "text");
       choose({ key });
       return `Created ${key}.`;

@@ -8,7 +8,7 @@ import { link, parameter } from "../lib/route.js";
 import { button, chosenDatacenter, MENU_SITES_MAX, sitePicker, switcher } from "../parts/controls.js";
 import { checkSummary, currentChecks } from "../parts/health.js";
 import { icon, status, toneOf } from "../parts/icons.js";
-import { anchor, card, chips, heading, note } from "../parts/layout.js";
+import { anchor, card, chips, heading, note, withWholePorts } from "../parts/layout.js";
 import { may, mayOpen, primary } from "../parts/permissions.js";
 import { CATALOG_READ, intentionsFeed, servicesFeed } from "../parts/reads.js";
 import { answered, empty, gapNotices } from "../parts/states.js";
@@ -33,8 +33,7 @@ export function service(name) {
   if (!places.includes(dc)) places.push(dc);
   /** @type {[string, string][]} */
   const options = places.map((place) => [place, row?.Unknown.includes(place) ? `${place} (unknown)` : place]);
-  const create =
-    may("intention:write", name, primary()) && button("New intention", () => editIntention({ DestinationName: name }));
+  const create = may("intention:write", name, primary()) && newIntention(name, dc);
   return [
     heading(name, anchor(link("services"), "← All services"), chips(row?.Tags)),
     card("Who calls whom", calls(name), anchor(link("traffic", { service: name }), "Show its traffic")),
@@ -45,6 +44,25 @@ export function service(name) {
     ),
     card("Intentions", intentionsOf(name), create),
   ];
+}
+
+/**
+ * The intention names the site, unless the page shows an ordinary service of a full member. A device or a branch's
+ * service may share its name with unrelated ones in other sites, which the bare name would open too.
+ * @param {string} name
+ * @param {string} dc
+ */
+function newIntention(name, dc) {
+  const [list, registered] = [servicesFeed(), instancesFeed(name, dc)];
+  const contact = list.value?.Datacenters.find(({ Name }) => Name === dc);
+  const isFullMember = contact && contact.Status !== "loading" && !list.value?.Branches?.includes(dc);
+  const rows = registered.value;
+  // A declared device has no instance until a machine serves it, and its link names the site.
+  const isOrdinary = rows?.length
+    ? rows.every(({ Service }) => Service.Meta?.["managed-by"] !== "devices")
+    : rows && !parameter("dc");
+  const DestinationDatacenter = isFullMember && isOrdinary ? undefined : dc;
+  return button("New intention", () => editIntention({ DestinationName: name, DestinationDatacenter }));
 }
 
 /**
@@ -109,10 +127,14 @@ function callItem({ Source, Datacenter, Destination, Targets }, other) {
     </li>`;
 }
 
+/** @param {string} name @param {string} dc @returns {Feed<ServiceEntry[]>} */
+function instancesFeed(name, dc) {
+  return watch(path`health/service/${name}`, { dc });
+}
+
 /** @param {string} name @param {string} dc */
 function instances(name, dc) {
-  /** @type {Feed<ServiceEntry[]>} */
-  const feed = watch(path`health/service/${name}`, { dc });
+  const feed = instancesFeed(name, dc);
   /** @type {ServiceEntry[]} */
   const sidecars = watch(path`health/connect/${name}`, { dc }).value ?? [];
   return answered(feed, CATALOG_READ, (rows) => {
@@ -157,7 +179,10 @@ function addressOf(instance, sidecars) {
   const { Node, Service } = instance;
   if (Service.Meta?.["outbound-only"] === "true") return html`<span class="muted">Only makes calls</span>`;
   const external = sidecarOf(instance, sidecars)?.Service.Proxy?.Config?.external_host;
-  return external ? `${external}:${Service.Port} (external)` : `${Service.Address || Node.Address}:${Service.Port}`;
+  return [
+    withWholePorts(`${external || Service.Address || Node.Address}:${Service.Port}`),
+    external ? " (external)" : "",
+  ];
 }
 
 /** @param {ServiceEntry} instance @param {ServiceEntry[]} sidecars */
