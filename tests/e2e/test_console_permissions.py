@@ -175,7 +175,7 @@ def test_eight_entries_lead_to_all_screens_on_a_phone(
         console.shows("Connected")
         console.evaluates("document.documentElement.scrollWidth", PHONE["width"])
         expect(menu(console)).to_have_text(MENU)
-        assert len(set(reachable_screens(console))) == 20
+        assert len(set(reachable_screens(console))) == 22
 
 
 @pytest.mark.nightly
