@@ -250,7 +250,7 @@ def test_an_upgrade_keeps_the_old_chains_until_nftables_is_there(
     machines: list[Machine], packages: Path, tmp_path: Path
 ) -> None:
     machine, _ = machines
-    boot([machine], packages, install_oldest(tmp_path / "oldest"))
+    boot([machine], packages, install_oldest(tmp_path / "oldest", packages))
     machine.types(HIDE_NFT)
     set_up(machine, DIRECTORY)
     before = SYSTEM | {ADMIN, HOMED, DIRECTORY}
