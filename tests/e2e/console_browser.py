@@ -174,6 +174,8 @@ class Console:
         """Fills the dialog's fields by their labels, presses its button, and waits for the outcome."""
         self.fill(**fields)
         self.page.get_by_role("dialog").get_by_role("button", name=verb, exact=True).click()
+        # The alert of an earlier attempt stays until the next drawing.
+        self.page.evaluate("new Promise(requestAnimationFrame)")
         # A blocking query may show the change earlier, while the dialog still takes all keystrokes.
         expect(self.page.locator("dialog:not(:has([role=alert]))")).to_have_count(0)
 

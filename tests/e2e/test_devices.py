@@ -31,7 +31,7 @@ def site(tmp_path: Path, packages: Path) -> Iterator[list[Machine]]:
     """The hub has this build, and the factory's machine has the previous release."""
     with some_machines(tmp_path, (1, 2), only_gateways((1,), (2,))) as (hub, box):
         install([hub], packages)
-        boot([box], packages, install_oldest(tmp_path / "oldest"))
+        boot([box], packages, install_oldest(tmp_path / "oldest", packages))
         hub.types("hostname hub; proconsul setup -role server,gateway", SLOW_S)
         names = " ".join(f"-service {name}" for name in DEVICES)
         invitation = hub.types(f"proconsul federation invite f2 -branch {names}")
