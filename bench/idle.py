@@ -22,8 +22,7 @@ from proconsul.dev.mesh import upstream
 from proconsul.dev.programs import Programs
 from proconsul.dev.waiting import Missing
 from proconsul.testing.worlds import DatacenterSpec, NetnsNetwork, Software, World
-from tests.e2e.calls.entries import entry
-from tests.e2e.exchanges.topology import CALLER, Topology, wait
+from tests.e2e.exchanges.topology import CALLER, Topology, proxy_defaults, wait
 from tests.e2e.nat_sites import BOTH
 from tests.e2e.peered_clusters import cluster_spec
 from tests.e2e.setup_federation import Node
@@ -134,7 +133,7 @@ def _call_upstreams(site: Node) -> None:
 def measure_consul(binary: str, idle_s: float) -> Rates:
     """Measures one of two datacenters. Consul has no `setup`, so its gateway has a machine of its own."""
     software = Software.CURRENT_CONSUL
-    config = {"config_entries": {"bootstrap": [entry("proxy-defaults", "global")]}}
+    config = {"config_entries": {"bootstrap": [proxy_defaults(software)]}}
     datacenters = (
         DatacenterSpec(name, software=software, agent_config=config) for name in ("dc1", "dc2")
     )

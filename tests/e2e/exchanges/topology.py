@@ -30,7 +30,7 @@ from proconsul.dev.envoy_admin import EnvoyAdmin
 from proconsul.dev.mesh import Json, Mesh, upstream
 from proconsul.dev.waiting import Missing, until
 from proconsul.testing.worlds import DatacenterSpec, Host, NetnsNetwork, Software, World, Worlds
-from tests.e2e.calls.entries import PEER, SHARED, entry
+from tests.e2e.calls.entries import PEER, entry
 from tests.e2e.e2e_support import gateways_pass
 from tests.e2e.edge_site import listener
 from tests.e2e.peered_clusters import cluster_spec
@@ -209,10 +209,20 @@ def _namespace(world: World, host: Host) -> str:
     return world.network.namespace(host)
 
 
+def proxy_defaults(software: Software) -> Json:
+    """Returns the entry that sends calls through the local gateway.
+
+    Ours also has raw configuration for Envoy. Consul 2.0.4 would merge that into each sidecar, and then
+    keep the sidecar out of the catalog unless its token has `mesh:write`.
+    """
+    defaults = entry("proxy-defaults", "global")
+    return defaults if software is Software.PROCONSUL else defaults | {"Config": {}}
+
+
 def _prepare(mesh: Mesh) -> None:
     proof.ready(mesh.world, 240)
-    for kind, name in SHARED:
-        wait(partial(mesh.primary.put, "/v1/config", entry(kind, name)), f"{kind} is written")
+    for shared in (entry("mesh", "mesh"), proxy_defaults(mesh.world.spec.primary.software)):
+        wait(partial(mesh.primary.put, "/v1/config", shared), f"{shared['Kind']} is written")
     gateways_pass(mesh.world)
 
 
@@ -225,7 +235,7 @@ def running_topology(
 ) -> Iterator[Topology]:
     """Starts the sites and proxies that these paths need, in network namespaces."""
     peers.namespaces()
-    config = {"config_entries": {"bootstrap": [entry("proxy-defaults", "global")]}}
+    config = {"config_entries": {"bootstrap": [proxy_defaults(software)]}}
     site = partial(DatacenterSpec, software=software, agent_config=config)
     names = ["dc1", "dc2"] + ["dc3"] * ("relay" in paths or TUNNEL in paths)
     network = NetnsNetwork()
