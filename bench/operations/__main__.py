@@ -5,6 +5,7 @@
 Each program runs one server with default settings, its log on disk, and ACLs that deny by default. Each
 read follows a change of what it reads, so that no cache has the response. A figure is the median CPU time
 of the server, plus that of the command or the client if there is one. The programs take turns.
+The writes "once a second" come first, and paced.py describes their figures.
 """
 
 import argparse
@@ -19,7 +20,7 @@ from functools import partial
 from pathlib import Path
 
 from bench import beside
-from bench.operations import report, state
+from bench.operations import paced, report, state
 from bench.operations.http_api import AREAS
 from bench.operations.operation import Operation, Sample, Server
 from bench.operations.other_interfaces import INTERFACES
@@ -87,14 +88,21 @@ def figures(options: argparse.Namespace, size: state.Size) -> Iterator[Figure]:
             servers.append(Server(program, running))
         time.sleep(START_UP_S)
         numbers = itertools.count(1)
-        for family in (*AREAS, *INTERFACES):
-            for operation in family(size):
-                if re.search(options.only, f"{family.__name__} {operation.title}"):
-                    chosen = servers if operation.in_consul else servers[:1]
-                    ours, *other = measure(operation, chosen, numbers)
-                    yield Figure(
-                        family.__name__, operation.title, size.factor, ours, *other or [None]
-                    )
+        chosen = [
+            (family.__name__, operation)
+            for family in (*AREAS, *INTERFACES)
+            for operation in family(size)
+            if re.search(options.only, f"{family.__name__} {operation.title}")
+        ]
+        idle_ms = paced.idle_ms(servers) if any(row.is_paced for _, row in chosen) else []
+        # Other operations add state, which changes what an idle server does.
+        for name, operation in sorted(chosen, key=lambda pair: not pair[1].is_paced):
+            if operation.is_paced:
+                ours, *other = paced.measure(operation, servers, numbers, idle_ms)
+            else:
+                compared = servers if operation.in_consul else servers[:1]
+                ours, *other = measure(operation, compared, numbers)
+            yield Figure(name, operation.title, size.factor, ours, *other or [None])
 
 
 def main() -> None:

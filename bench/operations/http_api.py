@@ -12,10 +12,8 @@ from bench.operations import state
 from bench.operations.operation import OPERATOR, Operation, Sample, Step, delete, get, put, send
 from bench.operations.state import Size
 
-PACE_S = 1.2
-"""At this pace, no server can share the work that follows a write between two of them."""
 _slow = partial(Operation, samples=5)
-_paced = partial(Operation, samples=5, window_s=PACE_S)
+_paced = partial(Operation, is_paced=True)
 
 
 def _transaction(operations: Callable[[int], object]) -> Step:

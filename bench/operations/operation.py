@@ -62,6 +62,8 @@ class Operation:
     samples: int = 15
     window_s: float = 0.0
     """How long CPU time is counted after the response, for the work that a write causes later."""
+    is_paced: bool = False
+    """True for a write that is repeated about once a second, and measured by `paced.measure`."""
     in_consul: bool = True
 
 
