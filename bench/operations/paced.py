@@ -2,7 +2,8 @@
 
 That work follows within seconds, among polls that cost more than a write does. So a server is measured in
 periods that hold the same polls, with and without writes, and a figure is the difference for one write.
-The median of the periods leaves out rare work of both programs, such as a snapshot of Raft.
+The median of the periods leaves out rare work of both programs, such as a snapshot of Raft, or our
+inspection of the site every 30 s.
 """
 
 import itertools
@@ -19,13 +20,15 @@ WRITES_PER_PERIOD = 8
 LEAD_IN_WRITES = 4
 """They are not measured. So the first period inherits as much deferred work as the last one leaves."""
 PERIODS = 3
-IDLE_PERIODS = 5
+QUIET_S = 20.0
+"""After it was filled, Consul needs this much longer to become idle."""
 
 
 def idle_ms(servers: Sequence[Server]) -> list[float]:
     """Returns the CPU time of each server in a period without requests."""
+    time.sleep(QUIET_S)
     readings = [_cpu_ms(servers)]
-    for _ in range(IDLE_PERIODS):
+    for _ in range(PERIODS):
         time.sleep(PERIOD_S)
         readings.append(_cpu_ms(servers))
     return _median_growth(readings)

@@ -31,7 +31,7 @@ def test_a_paced_write_costs_its_later_work_but_no_poll_or_snapshot(
 ) -> None:
     now = 0.0
     polls = [(0.1 + at, 30.0) for at in range(0, 200, 2)]
-    snapshots = [(15.0, 500.0), (70.0, 500.0)]
+    snapshots = [(25.0, 500.0), (70.0, 500.0)]
     work = [*polls, *snapshots]  # when it runs, and its milliseconds
 
     def sleep(seconds: float) -> None:
