@@ -1,64 +1,60 @@
 """The CPU time of infrequent writes, including all the work that they cause later.
 
-That work follows within seconds, among polls that cost more than a write does. So a server is measured in
-periods that hold the same polls, with and without writes, and a figure is the difference for one write.
-The median of the periods leaves out rare work of both programs, such as a snapshot of Raft, or our
-inspection of the site every 30 s.
+That work follows within seconds, among polls that cost as much as the writes. So a server is measured for
+the same time with and without writes, and a figure is the difference in a mean slot. A slot is the time from
+one write to the next.
 """
 
 import itertools
 import statistics
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from bench.operations.operation import Operation, Sample, Server
 
-PERIOD_S = 10.0
-"""It is a multiple of the intervals of the frequent polls."""
-WRITES_PER_PERIOD = 8
-"""With ten, every second write would race with the end of the history's batch of two seconds."""
-LEAD_IN_WRITES = 4
-"""They are not measured. So the first period inherits as much deferred work as the last one leaves."""
-PERIODS = 3
-QUIET_S = 20.0
-"""After it was filled, Consul needs this much longer to become idle."""
+SLOT_S = 1.25
+"""With one second, every other write would race with the end of the history's batch of two seconds."""
+SLOTS = 24
+"""They last 30 s, which is a multiple of the intervals of the frequent polls."""
+LEAD_IN_SLOTS = 3
+"""They are not measured. So the first slot inherits as much deferred work as the last one leaves."""
+OUTLIER_MS = 10.0
+"""A slot that exceeds the median by more is left out, for both programs. It holds rare work that costs as
+much as all the writes: a snapshot, a garbage collection, Consul's count of its state, or our inspection."""
+QUIET_S = 15.0
+"""After it was filled, Consul needs longer than we do to become idle."""
 
 
 def idle_ms(servers: Sequence[Server]) -> list[float]:
-    """Returns the CPU time of each server in a period without requests."""
+    """Returns the CPU time of each server in a slot without requests."""
     time.sleep(QUIET_S)
-    readings = [_cpu_ms(servers)]
-    for _ in range(PERIODS):
-        time.sleep(PERIOD_S)
-        readings.append(_cpu_ms(servers))
-    return _median_growth(readings)
+    return _slot_ms(servers, lambda _sample: None, itertools.count())
 
 
 def measure(
     operation: Operation, servers: Sequence[Server], numbers: Iterator[int], idle: Sequence[float]
 ) -> list[float]:
     """Returns the milliseconds of each server for one write. `idle` is the result of `idle_ms`."""
-    step_s = PERIOD_S / WRITES_PER_PERIOD / len(servers)
+    busy = _slot_ms(servers, operation.run, numbers)
+    return [more - less for more, less in zip(busy, idle, strict=True)]
+
+
+def _slot_ms(
+    servers: Sequence[Server], write: Callable[[Sample], object], numbers: Iterator[int]
+) -> list[float]:
+    """Returns each server's CPU time in a mean slot. The servers take turns within each slot."""
+    step_s = SLOT_S / len(servers)
     deadlines = itertools.count(time.monotonic() + step_s, step_s)
-
-    def write(count: int) -> list[float]:
-        for number, server in itertools.product(itertools.islice(numbers, count), servers):
-            operation.run(Sample(server, number))
+    readings_ms: list[list[float]] = [[] for _ in servers]
+    for number in itertools.islice(numbers, LEAD_IN_SLOTS + SLOTS + 1):
+        for server, readings in zip(servers, readings_ms, strict=True):
+            readings.append(server.running.cpu_s() * 1e3)
+            write(Sample(server, number))
             time.sleep(max(next(deadlines) - time.monotonic(), 0))
-        return _cpu_ms(servers)
-
-    readings = [write(LEAD_IN_WRITES), *(write(WRITES_PER_PERIOD) for _ in range(PERIODS))]
-    periods = zip(_median_growth(readings), idle, strict=True)
-    return [(busy - quiet) / WRITES_PER_PERIOD for busy, quiet in periods]
+    return [_mean_growth_ms(readings[LEAD_IN_SLOTS:]) for readings in readings_ms]
 
 
-def _cpu_ms(servers: Sequence[Server]) -> list[float]:
-    return [server.running.cpu_s() * 1e3 for server in servers]
-
-
-def _median_growth(readings: Sequence[Sequence[float]]) -> list[float]:
-    """Returns for each server the median difference between consecutive readings."""
-    return [
-        statistics.median(after - before for before, after in itertools.pairwise(of_server))
-        for of_server in zip(*readings, strict=True)
-    ]
+def _mean_growth_ms(readings_ms: Sequence[float]) -> float:
+    slots = [after - before for before, after in itertools.pairwise(readings_ms)]
+    limit = statistics.median(slots) + OUTLIER_MS
+    return statistics.mean(slot for slot in slots if slot <= limit)

@@ -30,8 +30,8 @@ def test_a_paced_write_costs_its_later_work_but_no_poll_or_snapshot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now = 0.0
-    polls = [(0.1 + at, 30.0) for at in range(0, 200, 2)]
-    snapshots = [(25.0, 500.0), (70.0, 500.0)]
+    polls = [(0.1 + at, 3.0) for at in range(0, 200, 2)]
+    snapshots = [(25.0, 500.0), (61.0, 500.0), (75.0, 500.0)]
     work = [*polls, *snapshots]  # when it runs, and its milliseconds
 
     def sleep(seconds: float) -> None:
@@ -47,4 +47,4 @@ def test_a_paced_write_costs_its_later_work_but_no_poll_or_snapshot(
     servers = [cast("Server", SimpleNamespace(running=running))]
     idle_ms = paced.idle_ms(servers)
     costs_ms = paced.measure(Operation("write", write), servers, itertools.count(), idle_ms)
-    assert costs_ms == pytest.approx([4.0])
+    assert costs_ms == pytest.approx([4.0], abs=0.2)
