@@ -165,6 +165,11 @@ def registered(server: Server, service: str) -> Server:
     return server
 
 
+def add_peering(server: Server, name: str) -> None:
+    peering = p.Peering("11111111-1111-1111-1111-111111111111", name)
+    run_blocking(server.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(peering)))
+
+
 ALL_HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
 TO_CART = {"Kind": "service-resolver", "Name": "shop", "Redirect": {"Service": "cart"}}
 EXPORTS = {
@@ -216,8 +221,7 @@ def test_an_export_to_an_unknown_peer_is_a_warning_for_a_reader_of_peerings() ->
     server = reviewer()
     assert is_warned()
     assert not is_warned(Authorizer(PolicyRules(mesh="write"), default_allow=False))
-    peering = p.Peering("11111111-1111-1111-1111-111111111111", "acme")
-    run_blocking(server.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(peering)))
+    add_peering(server, "acme")
     assert not is_warned()
 
 
