@@ -8,11 +8,14 @@ from proconsul.runtime.encoder import Chunks
 from proconsul.runtime.workers import WorkerPool
 
 LEVEL = 1
+SCRIPT_LEVEL = 6
+"""A browser loads the console's scripts once and waits for all, so their size counts more than our time."""
 SHORT_BYTES = 32 * 1024
 """Longer bodies are compressed on a thread, since zlib releases the GIL."""
 QUEUED_BYTES_MAX = 64 << 20
 """How many bytes may wait for that thread. Further responses are sent uncompressed."""
 _GZIP_FORMAT = 16 + zlib.MAX_WBITS
+_SCRIPT_TYPE = b"Content-Type: text/javascript"
 _HEAD = b"Content-Encoding: gzip\r\n"
 
 
@@ -32,7 +35,8 @@ class Compressor:
             return False
         if body:
             if self._last_short[0] != body:
-                self._last_short = body, zlib.compress(body, LEVEL, _GZIP_FORMAT)
+                level = SCRIPT_LEVEL if _SCRIPT_TYPE in response.head else LEVEL
+                self._last_short = body, zlib.compress(body, level, _GZIP_FORMAT)
             response.body = self._last_short[1]
             response.head += _HEAD
         return True
