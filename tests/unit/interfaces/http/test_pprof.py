@@ -60,7 +60,8 @@ def _read(body: bytes) -> tuple[list[str], dict[tuple[str, ...], list[int]]]:
 
 
 def _busy_work() -> None:
-    end = time.monotonic() + 0.02
+    """It lasts many periods, because the samples could otherwise fall into step with the loop's polls."""
+    end = time.monotonic() + 0.2
     while time.monotonic() < end:
         pass
 
@@ -80,8 +81,8 @@ async def test_a_cpu_profile_shows_who_is_busy() -> None:
     # A busy loop is often looked at when it gives up the interpreter's lock, which is when it polls.
     # uvloop has no frames, so that shows as the function that runs it.
     polling = ".select", ".run_test"
-    (busiest, _), *_ = [field for field in spent.most_common() if not field[0].endswith(polling)]
-    assert busiest.endswith("._busy_work")
+    busiest = next((name for name, _ in spent.most_common() if not name.endswith(polling)), "")
+    assert busiest.endswith("._busy_work"), spent
 
 
 @pytest.mark.ci
