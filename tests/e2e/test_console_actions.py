@@ -526,7 +526,6 @@ def test_a_form_that_is_being_sent_takes_neither_input_nor_a_second_save(
     assert [row["Description"] for row in primary.get("/v1/acl/tokens")].count("hurried") == 1
 
 
-@pytest.mark.nightly
 def register(api: Api, service: str, meta: dict[str, str]) -> None:
     node = {"Node": f"{service}-host", "Address": "192.0.2.9"}
     api.put("/v1/catalog/register", node | {"Service": {"Service": service, "Meta": meta}})
@@ -617,6 +616,7 @@ def test_a_connection_shows_its_reason_and_its_whole_port(console: Console) -> N
         assert target.evaluate(lines_of_port) == 1
 
 
+@pytest.mark.nightly
 def test_a_misspelt_condition_does_not_widen_an_intention(console: Console, primary: Api) -> None:
     console.expected_400.add("internal/config/review")
     primary.put("/v1/config", {"Kind": "service-defaults", "Name": "vault", "Protocol": "http"})

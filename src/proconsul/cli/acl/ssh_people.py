@@ -111,7 +111,7 @@ def command_lines(
     lines = (
         first,
         f"ssh -N -p {port} -L 5020:SERVICE.SITE:PORT {login}",
-        f"ssh -J {jump} USER@ssh.SITE  # USER is an account on that machine",
+        f"ssh -J {jump} USER@ssh.SITE",
     )
     return "\n".join(f"    {line}" for line in lines)
 

@@ -81,7 +81,7 @@ async def backend_remarks(
     authorizer: Authorizer,
     changed: Mapping[EntryKey, c.ConfigEntry | None],
 ) -> list[Remark]:
-    """Warns of the services that the changed entries newly call or let fail over, and that do not exist.
+    """Warns of missing services that the changed entries newly name, as a backend or for a failover.
 
     A name with a router, a splitter or a resolver of its own needs no instances.
     """

@@ -87,7 +87,7 @@ class OwnSite:
         self._health = SingleFlight.of_task("site-health", self._inspect, context.spawn, 0.0)
         self._inspected_leader: object = None
         self._joining_until_s: dict[str, float] = {}
-        """The Unix time by which each machine has to join that the last inspection has found joining."""
+        """For each machine that was joining at the last inspection: its deadline, as a Unix time."""
         self._sends_alerts: dict[str, bool] = {}
         """What each other server has last said about its settings."""
         self._site_upkeep = SingleFlight.of_task(

@@ -14,7 +14,12 @@ from pathlib import Path
 import msgspec
 
 from proconsul.agent.devices.files import MACHINE_FILE, MACHINE_FORMAT, MachineSettings
-from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST, SHARED_ID, digest_of_secret
+from proconsul.domain.mesh.shared_envoy import (
+    SECRET_DIGEST,
+    SHARED_ID,
+    SHARED_UNIT,
+    digest_of_secret,
+)
 from proconsul.host import system as host
 from proconsul.host import texts, units
 from proconsul.host.installed import Installed
@@ -22,7 +27,7 @@ from proconsul.host.services import declared, definition, edits, external, sidec
 from proconsul.host.services.definition import Definition, Document
 from proconsul.runtime import atomic_file
 
-UNIT = sidecar.unit_of(SHARED_ID)
+UNIT = SHARED_UNIT
 ALL_NETWORKS = ("0.0.0.0/0", "::/0")
 
 

@@ -18,6 +18,7 @@ from proconsul.domain.diagnosis.call_outcomes import CallOutcome
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, JWT_PROVIDER
 from proconsul.rpc import methods as m
 from proconsul.rpc.methods.streams import SNAPSHOT_RESTORE
+from proconsul.util.address import host_port
 from proconsul.util.clock import rfc3339
 
 _PREDICATES = {
@@ -128,8 +129,7 @@ def _readable(details: str) -> str:
         return f"expires={rfc3339(int(match[1]))}"
 
     def address(match: re.Match[str]) -> str:
-        host, port = match.groups()
-        return f"address=[{host}]:{port}" if ":" in host else f"address={host}:{port}"
+        return f"address={host_port((match[1], int(match[2])))}"
 
     def flags(match: re.Match[str]) -> str:
         names = (field.removesuffix("=True").removeprefix("is_") for field in match[0].split())
