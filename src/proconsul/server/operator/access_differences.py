@@ -32,6 +32,7 @@ from proconsul.domain.federation.deletions import missing_ports
 from proconsul.domain.federation.served_devices import application_holder
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.acme_certificate import AcmeCertificateConfigEntry
 from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.service_failover import ServiceFailoverConfigEntry
 from proconsul.domain.mesh.destination_names import scope_of, with_scope
@@ -260,6 +261,13 @@ def _entry(pair: _Pair) -> RestoreDifference | None:
     entry = pair.row
     if entry.KIND == kinds.BOUND_API_GATEWAY:
         return None
+    if isinstance(entry, AcmeCertificateConfigEntry) and pair.fields == ["issuance"]:
+        # The leader records its progress there. Only another account's key could obtain certificates.
+        key_now, key_saved = (
+            row.issuance.thumbprint if row.issuance else "" for row in (pair.now, pair.saved)
+        )
+        if key_saved in ("", key_now):
+            return None
     if entry.KIND == kinds.SERVICE_INTENTIONS:  # its sources are compared one by one
         now, saved = (row and row.jwt for row in (pair.now, pair.saved))
         if deep_equal(now or None, saved or None, is_exact=False):

@@ -15,6 +15,10 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedToken, Revocation, Revoked
 from proconsul.domain.federation.token_ledger import TokenLedger, token_hash
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.acme_certificate import (
+    AcmeCertificateConfigEntry,
+    AcmeIssuance,
+)
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionJWTProvider,
     IntentionJWTRequirement,
@@ -278,3 +282,20 @@ def test_a_difference_says_what_the_restore_does_to_the_row(
     saved: list[Any], present: list[Any], change: str
 ) -> None:
     assert [row.change for row in differences(state(present), state(saved))] == [change]
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({"issuance": None}, []),
+        ({"issuance": AcmeIssuance("present")}, []),
+        ({"issuance": AcmeIssuance("replaced")}, [True]),
+        ({"issuance": None, "hostnames": ["old.example.com"]}, [True]),
+    ],
+)
+def test_the_progress_of_a_certificate_is_no_access_but_another_account_is(
+    changes: dict[str, Any], expected: list[bool]
+) -> None:
+    issuance = AcmeIssuance("present", attempts=1, last_error="no such host")
+    now = AcmeCertificateConfigEntry(name="shop", hostnames=["shop.example.com"], issuance=issuance)
+    assert verdicts(state([now]), state([replace(now, **changes)])) == expected
