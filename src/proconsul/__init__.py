@@ -3,7 +3,7 @@
 PYTEST_DONT_REWRITE: the package has a plugin, so pytest would warn if a program has imported it first.
 """
 
-VERSION = "0.5.0"
+VERSION = "0.6.0"
 """This distribution's own version. The wheel and the Debian packages take it from here."""
 
 __version__ = VERSION
