@@ -5,19 +5,15 @@ import csv
 import io
 import json
 import shutil
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
 
-from proconsul.client import AsyncClient
 from proconsul.domain.diagnosis import connection_report
-from proconsul.mesh.builtin_proxy.agent_api import AgentApi
-from proconsul.mesh.entrance.recorder import ConnectionRecorder
 from tests.sim.federation.layouts import starts_from
 from tests.sim.federation.test_site_findings import token_with
-from tests.support.connection_record import finish, start
-from tests.support.simulation.entrances import Entrance, one_entrance
+from tests.support.connection_record import start
+from tests.support.simulation.entrances import Entrance, Recording, one_entrance
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 
@@ -32,37 +28,6 @@ def entrances_in_two_datacenters(federation: Federation) -> None:
     federation.add_datacenter("dc1", s1="server,gateway", e1="ssh")
     federation.add_datacenter("dc2", t1="server,gateway", e2="ssh")
     federation.add_branch("dc3", u1="server,gateway")
-
-
-class Recording:
-    """A process with a recorder on an entrance. It lives until the power goes off."""
-
-    def __init__(self, machine: Machine, token: str = "") -> None:
-        self.machine = machine
-        self.token = token or Entrance(machine).token
-        self.spool = machine.directory / "spool"
-        self._jobs: list[Callable[[ConnectionRecorder], Awaitable[object]]] = []
-        _ = machine.spawn(self._run())
-
-    async def _run(self) -> None:
-        client = AsyncClient("127.0.0.1:8500", token=self.token)
-        recorder = ConnectionRecorder(AgentApi(client), self.spool)
-        delivering = asyncio.create_task(recorder.run())
-        while not delivering.done():
-            while self._jobs:
-                await self._jobs.pop(0)(recorder)
-            await asyncio.sleep(1)
-
-    def do(self, job: Callable[[ConnectionRecorder], Awaitable[object]]) -> None:
-        self._jobs.append(job)
-        self.machine.federation.sleep(3)
-
-    def connect(self, person: str, *hosts: str) -> None:
-        async def job(recorder: ConnectionRecorder) -> None:
-            for host in hosts:
-                finish(recorder, await start(recorder, person, host))
-
-        self.do(job)
 
 
 def rows(machine: Machine, query: str = "", token: str | None = None) -> list[tuple[str, ...]]:

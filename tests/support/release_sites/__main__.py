@@ -9,14 +9,22 @@ import sys
 from pathlib import Path
 
 from proconsul.raft import journal
-from tests.support.release_sites import federated, names, single, vault
+from tests.support.release_sites import factory, federated, names, single, vault
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.seams import simulated_system
+
+SCENARIOS = (
+    federated.play,
+    factory.play,
+    single.play,
+    single.set_up_only,
+    single.take_over_from_consul,
+)
 
 
 def main(directory: Path) -> None:
     journal_bytes = journal.FILE_BYTES
-    for scenario in (federated.play, single.play, single.set_up_only, single.take_over_from_consul):
+    for scenario in SCENARIOS:
         machines = directory / "machines"
         machines.mkdir(parents=True)
         with simulated_system(random.Random(0)):

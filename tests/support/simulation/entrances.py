@@ -1,10 +1,16 @@
 """What an SSH entrance asks of its agent in the simulated federation. The process itself does not run."""
 
+import asyncio
+from collections.abc import Awaitable, Callable
+
 from proconsul.cli.reports import decode_report
-from proconsul.client import ApiCall, Client, ConnectionSettings
+from proconsul.client import ApiCall, AsyncClient, Client, ConnectionSettings
 from proconsul.client.call import ApiResponse
 from proconsul.domain.acl.ssh_access import EntranceRoster, SshAccess
 from proconsul.domain.mesh.ca.types import IssuedCert
+from proconsul.mesh.builtin_proxy.agent_api import AgentApi
+from proconsul.mesh.entrance.recorder import ConnectionRecorder
+from tests.support.connection_record import finish, start
 from tests.support.simulation.commands import run_blocking
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine, Response
@@ -60,3 +66,34 @@ class Entrance:
         assert response, response.body
         leaf = response.json()
         return IssuedCert(leaf["SerialNumber"], leaf["CertPEM"], leaf["PrivateKeyPEM"])
+
+
+class Recording:
+    """A process with a recorder on an entrance. It lives until the power goes off."""
+
+    def __init__(self, machine: Machine, token: str = "") -> None:
+        self.machine = machine
+        self.token = token or Entrance(machine).token
+        self.spool = machine.directory / "spool"
+        self._jobs: list[Callable[[ConnectionRecorder], Awaitable[object]]] = []
+        _ = machine.spawn(self._run())
+
+    async def _run(self) -> None:
+        client = AsyncClient("127.0.0.1:8500", token=self.token)
+        recorder = ConnectionRecorder(AgentApi(client), self.spool)
+        delivering = asyncio.create_task(recorder.run())
+        while not delivering.done():
+            while self._jobs:
+                await self._jobs.pop(0)(recorder)
+            await asyncio.sleep(1)
+
+    def do(self, job: Callable[[ConnectionRecorder], Awaitable[object]]) -> None:
+        self._jobs.append(job)
+        self.machine.federation.sleep(3)
+
+    def connect(self, person: str, *hosts: str) -> None:
+        async def job(recorder: ConnectionRecorder) -> None:
+            for host in hosts:
+                finish(recorder, await start(recorder, person, host))
+
+        self.do(job)
