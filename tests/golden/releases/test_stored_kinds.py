@@ -29,6 +29,11 @@ NEVER_STORED: dict[Stored, str] = {
     Capability.IMPLICIT_READ_ONLY_POLICY: "It concerns a policy that is not stored",
     Capability.CHECK_AND_SET: "It is a condition that the leader checks, and removes from the command",
     Capability.RESTARTS: "It concerns a tag in gossip",
+    Capability.DEFAULT_PORTS: "It concerns how a stored service is read",
+    Capability.MOVED_LOCKS: "It announces what a promotion does. Its record is `moved-locks`",
+    **dict.fromkeys(
+        Capability.CONNECTION_RECORD | Capability.ALERT_LEDGER, "Its files are in the history"
+    ),
     **dict.fromkeys(
         Capability.VIEWS
         | Capability.REPORTS

@@ -8,17 +8,24 @@ import json
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
+from proconsul.agent.devices import files as device_files
 from proconsul.cluster import membership_file, tls_files
 from proconsul.cluster.copies import files as copies
 from proconsul.config.last_good import record as last_good
+from proconsul.diagnostics.alerts.knowledge import ReceiverKnowledge, read_page, receiver_id
+from proconsul.diagnostics.alerts.ledger import LedgerCopy
+from proconsul.diagnostics.sites.history.connections.store import ConnectionStore
 from proconsul.diagnostics.sites.history.store import HistoryStore
+from proconsul.domain.diagnosis.alert_ledger import AlertLedger
 from proconsul.domain.diagnosis.changes import ChangePool
+from proconsul.domain.diagnosis.connections import ConnectionPage, EntranceLog
 from proconsul.domain.diagnosis.history import SiteHistory
 from proconsul.domain.federation.deletions import JOURNAL, PROMOTION_INDEXES
 from proconsul.domain.federation.history import NameList
@@ -28,6 +35,7 @@ from proconsul.domain.mesh.config_entries.directories import DIRECTORIES
 from proconsul.enrolment.declarations import missing_file
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.federation.status.history import recorder
+from proconsul.mesh.entrance import spool
 from proconsul.runtime.file_format import KEY, FileFormat
 from proconsul.server.capabilities import remembered
 from proconsul.server.standing import disk
@@ -37,6 +45,7 @@ from tests.support import peers
 from tests.support.http_in_memory import HttpInMemory
 from tests.support.http_requests import send_request
 from tests.support.kept_records import assert_same_records
+from tests.support.release_sites.factory import RECEIVER
 from tests.support.release_sites.names import records
 from tests.support.stored_contents import Contents, RaftFiles, rows_of
 from tests.support.stored_releases import FIXTURES, SITES, lost, unpack
@@ -63,8 +72,19 @@ HISTORY_FILES: dict[str, Any] = {
     "services.json": dict[str, NameList],
     "sites/*.json": SiteHistory,
 }
+FACTORY_FILES: dict[str, FileFormat[Any]] = {
+    "config/external/machine.json": device_files.MACHINE_FORMAT,
+    "data/devices.json": device_files.STATE_FORMAT,
+    "data/history/alerts.json": FileFormat.of(AlertLedger),
+    "data/history/connections/*.pages/*": FileFormat.of(ConnectionPage),
+    "data/history/connections/*.j*": FileFormat.of(EntranceLog),
+    "spool/connections.*": spool._FORMAT,
+}
 TODAY = pytest.param(
     "today", marks=[pytest.mark.nightly, pytest.mark.peer, pytest.mark.timeout(600)]
+)
+with_factory = pytest.mark.parametrize(
+    "disks", [*(name for name in SITES if name != "sites/0.5.0"), TODAY], indirect=True
 )
 
 
@@ -110,13 +130,17 @@ def losses(stored: str | bytes, value: object, place: str) -> Iterator[str]:
     return lost(old, json.loads(msgspec.json.encode(value)), place)
 
 
-@pytest.mark.parametrize("name", SERVERS)
-def test_log_and_snapshot_give_all_rows_that_the_old_server_had(disks: Path, name: str) -> None:
-    state = (disks / name / "state.bin").read_bytes()
+def assert_all_rows_arrive(server: Path) -> None:
+    state = (server / "state.bin").read_bytes()
     restored = Fsm()
     restored.restore([state])
-    for fsm in restored, replay(disks / name), replay(disks / name, has_snapshot=False):
+    for fsm in restored, replay(server), replay(server, has_snapshot=False):
         assert_same_records(unwrapped(b"".join(fsm.snapshot())), unwrapped(state))
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_log_and_snapshot_give_all_rows_that_the_old_server_had(disks: Path, name: str) -> None:
+    assert_all_rows_arrive(disks / name)
 
 
 @pytest.mark.parametrize("name", ["primary", "single", "from-consul", "vault"])
@@ -135,8 +159,8 @@ async def test_the_state_gives_the_responses_that_the_old_server_gave(
 
 def test_each_version_of_each_record_keeps_all_its_values(disks: Path) -> None:
     contents = Contents()
-    for name in SERVERS:
-        contents.add_server(disks / name)
+    for state in disks.glob("*/state.bin"):
+        contents.add_server(state.parent)
     values = [(record, value) for record in records() for value in contents.values_of(record)]
     assert values
     for record, value in values:
@@ -209,7 +233,8 @@ def test_a_file_of_the_history_keeps_all_its_values(disks: Path, pattern: str) -
 
 
 def test_each_file_with_a_version_has_one_of_these_tests(disks: Path) -> None:
-    patterns = [*AGENT_FILES, *HISTORY_FILES, membership_file.NAME, membership_file.JOURNAL]
+    patterns = [*AGENT_FILES, *HISTORY_FILES, *FACTORY_FILES]
+    patterns += membership_file.NAME, membership_file.JOURNAL
     for path in (*disks.glob("*/data/**/*.json"), *disks.glob("*/data/**/*.journal")):
         assert KEY not in path.read_text() or any(map(path.match, patterns)), path
 
@@ -239,3 +264,54 @@ async def test_a_server_remembers_the_capabilities_of_the_other_one(disks: Path)
 def test_a_successor_still_misses_its_service_and_a_copy_stays_fenced(disks: Path) -> None:
     assert [row.name for row in missing_file.read(disks / "successor/data")] == ["web"]
     assert copies.read_fence(disks / "fenced/data") is not None
+
+
+@with_factory
+@pytest.mark.parametrize("name", ["centre", "factory"])
+def test_the_servers_of_a_factory_and_its_centre_get_all_rows(disks: Path, name: str) -> None:
+    assert_all_rows_arrive(disks / name)
+
+
+@with_factory
+@pytest.mark.parametrize("pattern", FACTORY_FILES)
+def test_a_file_of_devices_alerts_or_connections_keeps_all_its_values(
+    disks: Path, pattern: str
+) -> None:
+    lines = [line for path in disks.glob(f"*/{pattern}") for line in path.read_bytes().splitlines()]
+    assert lines
+    for line in lines:
+        assert not list(losses(line, FACTORY_FILES[pattern].parse(line), pattern))
+
+
+@with_factory
+def test_a_machine_serves_the_devices_that_it_has_served(disks: Path) -> None:
+    stored = device_files.STATE_FORMAT.read(disks / "factory/data" / device_files.STATE_FILE)
+    served = {row.name: f"{at.address}:{row.port_list}" for row, at in stored.served_devices()}
+    assert served == {"plc": "192.168.1.20:502-503,161/udp", "hmi": "192.168.1.21:80"}
+
+
+@with_factory
+async def test_a_leader_knows_what_the_receiver_of_alerts_has_heard(disks: Path) -> None:
+    ledger = await LedgerCopy(disks / "centre/data", dict).merge(AlertLedger())
+    receivers: dict[str, ReceiverKnowledge] = {}
+    for page in ledger.pages:
+        read_page(page, receivers)
+    known = receivers[receiver_id(RECEIVER)]
+    assert "in dc2, hmi is down" in known.announced.values()
+    assert [row.person for row in known.expiries] == ["carl"]
+
+
+@with_factory
+async def test_the_servers_and_the_entrance_have_the_recorded_connections(disks: Path) -> None:
+    store = ConnectionStore(disks / "centre/data")
+    await store.load()
+    (key,) = store.pages
+    hosts = [row.host for row in (await store.read(key)).rows]
+    assert (key.entrance, key.person) == ("e1", "carl")
+    assert hosts == ["plc.dc2", "hmi.dc2", "plc.factory1"]
+
+    async with aclosing(spool.ConnectionSpool(disks / "entrance/spool")) as waiting:
+        await waiting.open()
+        (page,) = waiting.next_delivery().pages
+    undelivered = page.rows[-1]
+    assert (undelivered.number, undelivered.host, undelivered.received_bytes) == (3, "plc.dc2", 34)
