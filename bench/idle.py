@@ -133,7 +133,7 @@ def _call_upstreams(site: Node) -> None:
 def measure_consul(binary: str, idle_s: float) -> Rates:
     """Measures one of two datacenters. Consul has no `setup`, so its gateway has a machine of its own."""
     software = Software.CURRENT_CONSUL
-    config = {"config_entries": {"bootstrap": [proxy_defaults(software)]}}
+    config = {"config_entries": {"bootstrap": [proxy_defaults(has_tags=True)]}}
     datacenters = (
         DatacenterSpec(name, software=software, agent_config=config) for name in ("dc1", "dc2")
     )

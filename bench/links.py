@@ -299,7 +299,8 @@ def _measure(
 
     software = Software.CURRENT_CONSUL if programs.current_consul else Software.PROCONSUL
     proxied = [path for path in paths if path != PLAIN]
-    with running_topology(cast("Worlds", started), [SERVICE, WEB], proxied, software) as topology:
+    worlds = cast("Worlds", started)
+    with running_topology(worlds, [SERVICE, WEB], proxied, software, has_tags=True) as topology:
         return {
             path: asyncio.run(Trial(topology, path).run(only_http=flags.http)) for path in paths
         }

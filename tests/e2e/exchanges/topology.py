@@ -102,15 +102,15 @@ class Topology:
     def namespace(self, host: Host) -> str:
         return _namespace(self.world, host)
 
-    def start(self, partner: World | None) -> None:
-        _prepare(self.mesh)
+    def start(self, partner: World | None, defaults: Json) -> None:
+        _prepare(self.mesh, defaults)
         if self.world.gateways("dc3"):
             self._make_outbound_only()
         for service in self.services:
             self._start_service(service)
         for path in self.paths:
             if path == "peer" and partner:
-                self._start_caller(self._peer_with(partner), path)
+                self._start_caller(self._peer_with(partner, defaults), path)
             elif path in _CALLERS:
                 self._start_caller(self.mesh, path)
         if {EDGE, SECURE_EDGE} & {*self.paths}:
@@ -158,9 +158,9 @@ class Topology:
         _, admin = mesh.envoy(host, name, f"-proxy-id={name}-sidecar-proxy", token=token)
         self.admins[f"{host.label} {name}"] = admin
 
-    def _peer_with(self, partner: World) -> Mesh:
+    def _peer_with(self, partner: World, defaults: Json) -> Mesh:
         mesh = Mesh(partner)
-        _prepare(mesh)
+        _prepare(mesh, defaults)
         home = self.world.api(self.homes[0], 60)
         exports = [{"Name": row.name, "Consumers": [{"Peer": PEER}]} for row in self.services]
         home.put("/v1/config", entry("exported-services", "default") | {"Services": exports})
@@ -209,19 +209,19 @@ def _namespace(world: World, host: Host) -> str:
     return world.network.namespace(host)
 
 
-def proxy_defaults(software: Software) -> Json:
+def proxy_defaults(*, has_tags: bool) -> Json:
     """Returns the entry that sends calls through the local gateway.
 
-    Ours also has raw configuration for Envoy. Consul 2.0.4 would merge that into each sidecar, and then
-    keep the sidecar out of the catalog unless its token has `mesh:write`.
+    Without tags for statistics, it has raw configuration for Envoy. Consul 2.0.4 would merge that into each
+    sidecar, and then keep the sidecar out of the catalog unless its token has `mesh:write`.
     """
     defaults = entry("proxy-defaults", "global")
-    return defaults if software is Software.PROCONSUL else defaults | {"Config": {}}
+    return defaults | {"Config": {}} if has_tags else defaults
 
 
-def _prepare(mesh: Mesh) -> None:
+def _prepare(mesh: Mesh, defaults: Json) -> None:
     proof.ready(mesh.world, 240)
-    for shared in (entry("mesh", "mesh"), proxy_defaults(mesh.world.spec.primary.software)):
+    for shared in (entry("mesh", "mesh"), defaults):
         wait(partial(mesh.primary.put, "/v1/config", shared), f"{shared['Kind']} is written")
     gateways_pass(mesh.world)
 
@@ -232,10 +232,16 @@ def running_topology(
     services: Sequence[Service],
     paths: Sequence[str] = PATHS,
     software: Software = Software.PROCONSUL,
+    *,
+    has_tags: bool = False,
 ) -> Iterator[Topology]:
-    """Starts the sites and proxies that these paths need, in network namespaces."""
+    """Starts the sites and proxies that these paths need, in network namespaces.
+
+    Consul's Envoys always tag their statistics. Ours start faster without, so they need `has_tags` for that.
+    """
     peers.namespaces()
-    config = {"config_entries": {"bootstrap": [proxy_defaults(software)]}}
+    defaults = proxy_defaults(has_tags=has_tags or software is not Software.PROCONSUL)
+    config = {"config_entries": {"bootstrap": [defaults]}}
     site = partial(DatacenterSpec, software=software, agent_config=config)
     names = ["dc1", "dc2"] + ["dc3"] * ("relay" in paths or TUNNEL in paths)
     network = NetnsNetwork()
@@ -246,5 +252,5 @@ def running_topology(
         if "peer" in paths:
             cluster = replace(cluster_spec(software), datacenters=(site("peer"),))
             partner = stack.enter_context(worlds(cluster, NetnsNetwork(beside=network)))
-        topology.start(partner)
+        topology.start(partner, defaults)
         yield topology
