@@ -23,6 +23,8 @@ SLOW_DOWNLOADS = [
     for protocol in ("HTTP/1.0", "HTTP/2", "HTTP/2 to HTTP/1")
 ]
 """A lost end needs more than two values together, so pairs may miss it."""
+SHARED_CORE_S = 400
+"""Both ends of all concurrent cases run in this process, which may get only a tenth of a core."""
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +36,7 @@ def topology(worlds: Worlds) -> Iterator[Topology]:
 
 def test_short_exchanges_equal_direct_ones(topology: Topology) -> None:
     cases = covering_array(SHORT, SEED)
-    differences = compare(topology, cases)
+    differences = compare(topology, cases, SHARED_CORE_S)
     assert not differences, "\n".join((f"{len(differences)} of {len(cases)} differ:", *differences))
 
 
