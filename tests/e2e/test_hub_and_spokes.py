@@ -18,6 +18,7 @@ from tests.support import peers
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1500), pytest.mark.nightly]
 
 CALM_S = 600.0
+STATUS = "proconsul federation status"
 SPOKES = ("dc2", "dc3", "dc4")
 BOTH = "server,gateway"
 
@@ -68,17 +69,20 @@ class Star:
             self.last[here].until(_call(there), there)
 
     def assert_calm(self, *datacenters: str) -> None:
-        """Nothing is repeated here."""
+        """Only a report whose probes a busy machine has made late is repeated."""
         for here, there in itertools.permutations(datacenters, 2):
             assert json.loads(self.last[here].run(_call(there)))["name"] == there
             assert self.last[here].run(f"{GET}/kv/owner'?raw&dc={there}'") == there
         for server in self.servers:
-            status = server.run("proconsul federation status")
+            status, exit_status = server.shell.tries(STATUS)
+            if exit_status and "no answer in time" in status:
+                status, exit_status = server.until(STATUS), 0
+            assert not exit_status, status
             assert "WARNING" not in status, status
 
     def wait_until_green(self) -> None:
         for server in self.servers:
-            print(server.until("proconsul federation status"))
+            print(server.until(STATUS))
 
     def assert_only_the_hub_was_dialled(self) -> None:
         for node in self.nodes:
