@@ -141,6 +141,7 @@ def is_possible(case: Exchange) -> bool:
     is_plain_call = (case.method, case.status, case.framing) == ("POST", "200 OK", "length")
     has_no_http = (case.target, case.headers, case.filters) == ("plain", "plain", "none")
     is_half_closed = case.protocol == "TCP" and case.ending == "caller announces"
+    is_closed_unread = case.ending == "application closes" and case.reader != "fast"
     conflicts = (
         case.protocol == "TCP" and not has_no_http,
         (case.is_raw or case.protocol == "gRPC") and not is_plain_call,
@@ -149,6 +150,7 @@ def is_possible(case: Exchange) -> bool:
         (is_early or case.headers == "expectation") and (case.is_raw or not case.request_bytes),
         case.target == "UTF-8" and PROTOCOLS[case.protocol] == "http",  # Envoy refuses it.
         is_early and case.size == "20 MB",
+        case.protocol == "WebSocket" and case.size == "20 MB" and is_closed_unread,
         is_partial and not case.response_bytes,
         case.ending == "caller announces" and case.protocol not in ("TCP", "HTTP/1.1"),
         is_half_closed and case.path == SECURE_EDGE,  # asyncio cannot close half of TLS.

@@ -96,6 +96,9 @@ def linger(manager: HttpConnectionManager, protocol: str) -> None:
     clients send such bytes while they read. For HTTP/1, Envoy's one timer also delays the news of a broken
     response, and cuts off a slower reader of a connection's last response. There it suits only callers that
     are proxies, since these never ask us to close, and need an early response in order to try elsewhere.
+
+    A WebSocket is always the last response, so its slow reader is cut off if the application closes first.
+    Envoy has this setting only for a whole filter chain, so avoiding that needs a twin of each chain.
     """
     is_http2 = protocol in HTTP2_PROTOCOLS
     manager.delayed_close_timeout.FromSeconds(HTTP2_LINGER_S if is_http2 else HTTP1_LINGER_S)
