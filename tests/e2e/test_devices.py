@@ -124,10 +124,9 @@ def _check_reports(hub: Machine, box: Machine) -> None:
 
 
 def _check_that_each_fails_alone(hub: Machine, box: Machine) -> None:
-    """The connection to `plc` stays open through all of this."""
+    """The connections to `old` and `plc` are open, and the second stays so through all of this."""
     _call(hub, "scale")
     _hold(hub, "scale")
-    _hold(hub, "old")
     assert "still open (1)" in box.tries("proconsul services drain -force -timeout 8s old")[0]
     box.types("proconsul services drain -force camera && proconsul services undrain camera", SLOW_S)
     box.types("proconsul services remove press", SLOW_S)
