@@ -68,7 +68,7 @@ def test_a_site_follows_its_hub_to_port_443_and_is_moved_behind_the_proxy_over_s
     factory.types(f"echo {hub.address} {HUB_NAME} >> /etc/hosts")
     hub.types(f"proconsul setup -role server,gateway -wan-address {HUB_NAME}", SLOW_S)
     (line,) = re.findall(r"proconsul1_\S+", hub.types(STEPS["invite_factory"], SLOW_S))
-    join = f"proconsul setup -role server,gateway -via {HUB_NAME}:443 -wait 15s -join - <<< {line}"
+    join = f"proconsul setup -role server,gateway -via {HUB_NAME}:443 -wait 45s -join - <<< {line}"
     output, _ = factory.tries(join, SLOW_S)
     print(output)
     assert f"`{STEPS['hub_443'].strip()}`" in output

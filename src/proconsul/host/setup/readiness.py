@@ -3,6 +3,7 @@
 import time
 from contextlib import suppress
 from copy import replace
+from http import HTTPStatus
 
 from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID
@@ -125,7 +126,12 @@ def _check_start(machine: LocalMachine, client: Client, proxies: list[UnitRole])
     try:
         checks = client.health.node(machine.node)
     except ApiError as error:
-        return machine.found(causes.NOT_JOINED, str(error), unit=texts.AGENT_UNIT)
+        finding = machine.found(causes.NOT_JOINED, str(error), unit=texts.AGENT_UNIT)
+        if error.status != HTTPStatus.FORBIDDEN:
+            return finding
+        read_log, _open_ports = finding.remedy  # The refusal has come from a server.
+        reason = f"the servers do not know its tokens yet: {error}"
+        return replace(finding, reason=reason, remedy=(read_log,))
     passing = {check.check_id for check in checks if check.status == PASSING}
     if SERF_CHECK_ID not in passing:
         reason = "the servers do not list it as alive, or do not know its tokens yet"
