@@ -7,6 +7,7 @@ from typing import Any
 
 from playwright.sync_api import (
     Browser,
+    Error,
     Locator,
     Page,
     Response,
@@ -175,7 +176,8 @@ class Console:
         self.fill(**fields)
         self.page.get_by_role("dialog").get_by_role("button", name=verb, exact=True).click()
         # The alert of an earlier attempt stays until the next drawing.
-        self.page.evaluate("new Promise(requestAnimationFrame)")
+        with contextlib.suppress(Error):  # A sign-in may load the page anew before that.
+            self.page.evaluate("new Promise(requestAnimationFrame)")
         # A blocking query may show the change earlier, while the dialog still takes all keystrokes.
         expect(self.page.locator("dialog:not(:has([role=alert]))")).to_have_count(0)
 
