@@ -61,7 +61,8 @@ def test_each_site_reaches_each_other_one_and_failures_name_their_cause(tmp_path
 
         _fails(hub, "digest.shop9", "no datacenter of this name")
         _fails(hub, "till.shop1", "the catalog shows none")
-        assert "needs service:write on web" in hub.shell.tries(f"{DIAL} -service web a", SLOW_S)[0]
+        as_web = DIAL.replace("-service admin", "-service web")
+        assert "needs service:write on web" in hub.shell.tries(f"{as_web} a", SLOW_S)[0]
         shop1.run("kill $application")
         # Another datacenter hides its catalog from a local token.
         as_operator = "-token-file own/config/tokens/management"

@@ -99,7 +99,7 @@ class Directory:
             and (prunes or name in checkout.files)
         ]
         precondition(bool(undone), "it would undo nothing")
-        raise Refused("pull|overlap")
+        raise Refused("pull|Update this checkout|overlap")
 
     def apply(self, policy: Policy, step: int, flags: tuple[str, ...]) -> None:
         prunes = "-prune" in flags
