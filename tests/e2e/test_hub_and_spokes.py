@@ -76,8 +76,9 @@ class Star:
         for server in self.servers:
             status, exit_status = server.shell.tries(STATUS)
             if exit_status and "no answer in time" in status:
-                status, exit_status = server.until(STATUS), 0
-            assert not exit_status, status
+                status = server.until(STATUS)
+            else:
+                assert not exit_status, status
             assert "WARNING" not in status, status
 
     def wait_until_green(self) -> None:
